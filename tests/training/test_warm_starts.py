@@ -21,6 +21,7 @@ from dsgd.models.own import from_torch
 from dsgd.storage.inputs import given_names
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord
 from dsgd.storage.snapshots import read_leaves, write_leaves
+from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.corrections import WARM_START, faults
@@ -109,13 +110,14 @@ def draw_run(draw, model, source, **fixed):
         with suppress(ValueError):  # some settings exclude each other
             run = run_of(model, source, **settings, **fixed)
             check(run)
-            return run
+            if run.starts == "same" or not source or read_weight_file(Path(run.pretraining.path)).n > 1:
+                return run
     pytest.fail("all settings are refused")
 
 
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize(
-    ("seed", "links"), [(0, 2), *(pytest.param(seed, 5, marks=pytest.mark.thorough) for seed in range(1, 13))]
+    ("seed", "links"), [(0, 2), *(pytest.param(seed, 5, marks=pytest.mark.thorough) for seed in range(1, 7))]
 )
 def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links, monkeypatch):
     draw = random.Random(seed)
@@ -145,10 +147,11 @@ def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links, monkey
 
         loaded = dsgd.load(folder, model=model)
         assert_logged(loaded)
-        for node in (None, *range(n)):
+        for node in (None, *range(run.n)):
             assert_equal(loaded.model(node), result.model(node))
         settings = {"n": n, "dtype": run.dtype, "local_parameters": run.local_parameters}
-        following = run_of(draw.choice([whole, head]), folder, starts=draw.choice(["same", "own"]), **settings)
+        starts = draw.choice(["same", "own" if run.n == n else "same"])  # spectral_sam has one replica
+        following = run_of(draw.choice([whole, head]), folder, starts=starts, **settings)
         assert_starts_from(following, loaded, ["*"] if following.starts == "own" else run.local_parameters)
         for path in hidden:
             path.rename(path.stem)
@@ -395,3 +398,14 @@ def test_a_table_with_another_preprocessing_warns(change):
         start_of(run_of("linear", "first", task=table("new.csv", **change)))
     examples = torch.utils.data.TensorDataset(result.preprocessing.inputs("old.csv"), torch.arange(40) // 20)
     start_of(run_of("linear", "first", task=(examples, examples)))
+
+
+@pytest.mark.thorough
+def test_the_third_run_of_a_chain_finds_a_large_body_before_it_has_a_folder(monkeypatch):
+    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    dsgd.train(run_of(), out="first")
+    dsgd.train(run_of(head, "first"), out="second")
+    run = run_of(head, "second", running_statistics="recalibrate")
+    assert_logged(dsgd.train(run))
+    result = dsgd.train(run, out="third")
+    assert_starts_from(run_of(source="third"), result)

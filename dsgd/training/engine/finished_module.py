@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -13,6 +14,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.models.imagenet_resnet import ImagenetResNet
 from dsgd.models.model import StartTraits
 from dsgd.models.own import sharing
+from dsgd.storage.weight_files import record_beside
 from dsgd.training.recipe.pretraining import Pretrained, Saved, Scratch, start_module
 from dsgd.training.recipe.saved_weights import assign, frozen_tensors, large_frozen, small_frozen
 from dsgd.training.settings.description import files_in
@@ -58,7 +60,7 @@ class Finished:
 
         if record:
             assign(module, small_frozen(module, record))
-            if sources := [*record.sources, *initial_weight_files(run)]:
+            if record.sketches and (sources := [*record.sources, *_with_their_sources(initial_weight_files(run))]):
                 assign(module, large_frozen(module, record, sources, "a run"))
         return module
 
@@ -67,6 +69,16 @@ def initial_weight_files(run: Run) -> list[Path]:
     """Return the files of `pretraining=saved` and `model.weights`."""
     files = [*run.pretraining.files()] if isinstance(run.pretraining, Saved) else []
     return files + _weight_files(run.model)
+
+
+def _with_their_sources(files: list[Path]) -> list[Path]:
+    """Add the files from which these runs took large frozen tensors. Only a stored record lists them itself."""
+    sources = [*files]
+    for file in files:
+        with suppress(OSError, ValueError):
+            if record := record_beside(file):
+                sources += record.sources
+    return sources
 
 
 def _weight_files(model: Model) -> list[Path]:

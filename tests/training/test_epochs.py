@@ -260,7 +260,7 @@ def test_a_folder_is_extended_in_either_unit(tmp_path):
 
     into(small(epochs=2))  # the checkpoint of step 5 lies within an epoch
     assert into(small(epochs=4)).history == dsgd.train(small(epochs=4)).history
-    assert config_of(tmp_path / "run", ["steps=17"]).run == small(epochs=5.4)
+    assert config_of(tmp_path / "run", ["steps=17"])[1].run == small(epochs=5.4)
     assert into(small(steps=17)).history == dsgd.train(small(epochs=5.4)).history
     assert steps_of(tmp_path / "run") == 17
     assert "17 of 17 steps" in headline(read_record(tmp_path / "run"))[0]
@@ -273,7 +273,7 @@ def test_a_folder_is_extended_in_either_unit(tmp_path):
 
 def test_a_run_by_steps_is_extended_by_epochs(tmp_path):
     dsgd.train(small(steps=3), out=tmp_path / "run")
-    assert config_of(tmp_path / "run", ["epochs=8"]).run == small(steps=25)
+    assert config_of(tmp_path / "run", ["epochs=8"])[1].run == small(steps=25)
 
 
 @pytest.mark.slow

@@ -178,7 +178,8 @@ def _with_original_files(path: Path, settings: dict[str, Any]) -> dict[str, Any]
         with suppress(OSError):
             if filecmp.cmp(copy, original, shallow=False):
                 originals[copy] = original
-    return renamed(settings, originals)
+    tables = {name: settings[name] for name in ("network", "links") if name in settings}  # the clock reads them later
+    return renamed(settings, originals) | tables
 
 
 def _lost_tables(run: Run) -> list[str]:

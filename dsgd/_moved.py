@@ -259,6 +259,7 @@ SINCE_0_4 = {
 MERGED = {  # modules of 0.4.0 that are now part of another: that module, and the classes and functions that it gained
     "dsgd._compat.removed_functions": ("dsgd.training.task", "outputs_of"),
     "dsgd.cli.failures": ("dsgd.cli.entry", "told"),
+    "dsgd.cli.train.checks": ("dsgd.cli.options", "as_options"),
     "dsgd.data.files.libsvm_files": ("dsgd.data.files.libsvm", "read_sparse"),
     "dsgd.data.lazy.offered": ("dsgd.data.lazy.data_set", "offered_labels OfferedColumns"),
     "dsgd.ensemble.modules.writes": ("dsgd.ensemble.modules.real", "numbers_before_writes"),

@@ -9,8 +9,10 @@ from typing import Any
 
 from topologies.arguments import InputError as InputError
 from topologies.arguments import KnobError as KnobError
+from topologies.arguments import Problem as Problem
 from topologies.arguments import UserError as UserError
 from topologies.arguments import bad_value as bad_value
+from topologies.arguments import problems_of as problems_of
 
 LONGEST_SENTENCE = 500
 USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in messages, by absolute path
@@ -45,11 +47,33 @@ def diverged(who: str, steps: int, more: str = "", also: str = "") -> Diverged:
 
 
 class ConfigError(UserError, ValueError):
-    """One or several wrong settings; `problems` has one line for each."""
+    """One or several wrong settings; `problems` has one line for each, a string with a `key` and a `reason`."""
 
     def __init__(self, *problems: str) -> None:
-        self.problems = tuple(cut(one_line(problem)) for problem in problems)
+        typed = (problem if isinstance(problem, Problem) else Problem(problem) for problem in problems)
+        self.problems = tuple(problem.reworded(cut(one_line(problem))) for problem in typed)
         super().__init__("\n".join(self.problems))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), self.problems, vars(self)
+
+
+class UnknownKey(Problem):
+    """A setting or a parameter that does not exist."""
+
+    KEY = re.compile("(.*?): ")  # as the user has typed it
+
+
+class MissingFile(Problem):
+    """A file that is not where the user has named it."""
+
+
+def lacks_file(error: BaseException | None) -> bool:
+    """Return True if an error, or one that led to it, is about a missing file."""
+    if error is None:
+        return False
+    is_marked = any(isinstance(problem, MissingFile) for problem in problems_of(error))
+    return is_marked or isinstance(error, FileNotFoundError) or lacks_file(error.__context__)
 
 
 class GpuError(UserError, RuntimeError):

@@ -5,8 +5,10 @@ from __future__ import annotations
 import difflib
 import math
 import operator
+import re
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Self
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -14,8 +16,56 @@ if TYPE_CHECKING:
 LONGEST = 60  # characters of a given value that a message repeats
 
 
+class Problem(str):
+    """A message of the form `key: reason`. A subclass marks a kind of problem that code must tell from others.
+
+    Attributes:
+        key: The dotted setting or the argument; empty if the message begins with none.
+        reason: The message without the key.
+        setting: The first name of the key, such as metrics for `metrics[0].name`.
+        meant: The suggested correction, a name or `key=value`; empty if there is none.
+    """
+
+    KEY = re.compile(r"([\w.\[\]-]+): ")
+    meant = ""
+
+    def __init__(self, message: object) -> None:
+        start = self.KEY.match(self)
+        self.key = start[1] if start else ""
+        self.reason = self[start.end() if start else 0 :]
+        self.setting = re.split(r"[.\[]", self.key)[0]
+
+    def reworded(self, message: str) -> Self:
+        """Return a problem of the same kind and with the same correction, in other words."""
+        return type(self)(message).suggesting(self.meant)
+
+    def suggesting(self, meant: str) -> Self:
+        """Set the correction, and return the problem."""
+        self.meant = meant
+        return self
+
+
 class UserError(Exception):
     """A mistake that the user can correct. The message says what was given and what is expected."""
+
+    @cached_property  # unlike a property, it lets a user's subclass assign the name
+    def key(self) -> str:
+        """Return the dotted setting or the argument that is wrong; empty if the error names none."""
+        return problems_of(self)[0].key
+
+    @cached_property
+    def reason(self) -> str:
+        """Return the message without the key. Of several problems, both describe the first."""
+        return problems_of(self)[0].reason
+
+
+def problems_of(error: BaseException) -> tuple[Problem, ...]:
+    """Return the problems of any error, at least one. An error that was raised with a `Problem` keeps its kind."""
+    if isinstance(error, UserError) and (problems := vars(error).get("problems")):
+        return tuple(problems)
+    if error.args and isinstance(error.args[-1], Problem):
+        return (error.args[-1].reworded(str(error)),)
+    return (Problem(error),)
 
 
 class InputError(UserError, ValueError):
@@ -58,6 +108,8 @@ def about(knob: str) -> Iterator[None]:
         yield
     except Exception as error:
         vars(error)["knob"] = ".".join(filter(None, (knob, knob_of(error))))
+        for cached in ("key", "reason") if isinstance(error, InputError) else ():
+            vars(error).pop(cached, None)
         raise
 
 

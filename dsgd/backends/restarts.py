@@ -68,7 +68,7 @@ class Restartable:
 
 
 def _lacks_memory(error: Exception) -> bool:
-    return ran_out(error) or (isinstance(error, ConfigError) and str(error).startswith("memory:"))
+    return ran_out(error) or (isinstance(error, ConfigError) and error.key == "memory")
 
 
 class DeviceHealth:

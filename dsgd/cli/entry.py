@@ -24,10 +24,9 @@ from dsgd.cli.advice import for_command
 from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import ConfigError, UserError, cut, one_line
+from dsgd.errors import ConfigError, UnknownKey, UserError, cut, one_line
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
-from dsgd.storage.launch import Launch, launching
 from dsgd.training.provenance.plugins import place_of
 
 
@@ -91,8 +90,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit status. Errors are printed as one line each, without a traceback."""
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that spin while they wait stall a shared machine
     try:
-        with launching(Launch()):
-            status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
+        status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
         return status if isinstance(status, int) else 0
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -110,9 +108,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
             with suppress(Exception):  # a correction that fails must not hide the error
                 if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
                     # An error's own hint knows only one setting, and may contradict the corrected command.
-                    lines = hints + [re.sub(r"(?<=unknown key) \(did you mean \S+=.*?\?\)", "", one) for one in lines]
+                    lines = [*hints, *map(_without_settings_hint, lines)]
         output.say(*map(for_command, lines))
         return status
+
+
+def _without_settings_hint(line: str) -> str:
+    from dsgd.training.settings.problems import hint_at
+
+    return line.replace(hint_at(line.meant), "") if isinstance(line, UnknownKey) and "=" in line.meant else line
 
 
 def _show_warnings_once() -> None:

@@ -200,8 +200,8 @@ class Arguments:
     def _add_option(self, option: str, value: str, guessed: bool = True) -> None:
         """Add an option and correct its value."""
         values = [value]
-        # `--y accuracy` may name a custom metric, so a valid option keeps its value unless the error is about it.
-        if guessed or f"got {value!r}" in self.error:
+        # `--y accuracy` may name a custom metric, so a valid option keeps its value unless the error quotes it.
+        if guessed or repr(value) in self.error:
             if option in self.options and self.options[option].multiple and re.fullmatch(r"[\w.,]+", value):
                 values = value.split(",")
             for index, one in enumerate(values):

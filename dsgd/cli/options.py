@@ -1,17 +1,19 @@
 """Options and arguments that several commands share."""
 
 import re
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from dsgd.cli import completion
 from dsgd.cli.plugins import config_file, load_plugins, with_code
-from dsgd.errors import ConfigError
-from dsgd.storage.launch import current_launch
+from dsgd.errors import ConfigError, InputError, problems_of
+
+if TYPE_CHECKING:
+    from dsgd.config.typed_settings import TypedSettings
 
 
 def local_path(out: Path | None) -> Path | None:
@@ -75,26 +77,47 @@ def overrides_of(device: str | None, insecure_cluster: bool) -> list[str]:
     return [override for override, given in chosen.items() if given]
 
 
-def config_and_overrides(
-    arguments: Sequence[str] | None, model: str | None = None, data: str | None = None, loss: str | None = None
-) -> tuple[Path | None, Sequence[str]]:
-    """Split the arguments into the configuration file, if it comes first, and the overrides.
+def read_settings(
+    arguments: Sequence[str] | None,
+    model: str | None,
+    data: str | None,
+    loss: str | None,
+    more: Sequence[str] = (),
+    recorded: Mapping[str, Any] | None = None,
+) -> "TypedSettings":
+    """Read the configuration file, if it comes first and its contents are not `recorded`, and keep the overrides.
 
-    Load the files of `--model`, `--data` and `--loss`, and add the overrides that choose their parts.
+    Load the files of `--model`, `--data` and `--loss`. Add the overrides that choose their parts, and `more`.
     """
     words, has_code = [*(arguments or ())], (model, data, loss) != (None, None, None)
     if not words and not has_code:
         raise ConfigError("dsgd: Missing argument '[CONFIG] [key=value]...'. (see dsgd run --help)")
-    path = Path(words.pop(0)) if words and not re.match(r"[\w.]+=", words[0]) else None
-    if path:
-        _read_once(path)
-    return path, with_code(path, words, model, data, loss) if has_code else words
-
-
-def _read_once(path: Path) -> None:
-    """Keep the contents of the command's configuration file, which the user may edit while the command runs."""
     from dsgd.config import content_of
+    from dsgd.config.typed_settings import TypedSettings
 
-    file = config_file(path)
-    with suppress(ConfigError):  # each command has its own advice for a wrong file
-        current_launch().configs[str(file)] = content_of(file)
+    file, content = "", {}
+    if words and not re.match(r"[\w.]+=", words[0]):
+        file = str(Path(words.pop(0)))
+        content = dict(*recorded.values()) if recorded else content_of(config_file(Path(file)))
+    if has_code:
+        words = with_code(content, words, model, data, loss)
+    return TypedSettings([*words, *more], file, content)
+
+
+@contextmanager
+def as_options(*further_keys: str) -> Iterator[None]:
+    """Name the command's options in errors about the arguments `out`, `track`, `storage` and `further_keys`.
+
+    An InputError about one of `further_keys` becomes a ConfigError.
+    """
+    try:
+        yield
+    except (ConfigError, InputError) as error:
+        if isinstance(error, InputError) and error.key not in further_keys:
+            raise
+        problems = []
+        for problem in problems_of(error):
+            if problem.key in ("out", "track", "storage", *further_keys):
+                problem = problem.reworded(f"--{problem.key.replace('_', '-')}: {problem.reason}")
+            problems.append(problem)
+        raise ConfigError(*problems) from error

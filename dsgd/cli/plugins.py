@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator, Mapping, Sequence  # typer reads the types of what it calls
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,7 +10,6 @@ from typing import Any
 
 from dsgd.cli.output import say
 from dsgd.errors import ConfigError
-from dsgd.storage.launch import current_launch
 from dsgd.training.provenance.plugins import SETTINGS, files_of, loaded, options_for, part_name
 
 
@@ -49,19 +47,17 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
 def config_file(path: Path) -> Path:
     """Return the configuration file that an argument names. The folder of a run stands for its config.yaml."""
     inside = path / "config.yaml"
-    return inside if inside.is_file() or str(inside) in current_launch().configs else path
+    return inside if inside.is_file() else path
 
 
 def with_code(
-    path: Path | None, overrides: Sequence[str], model: str | None, data: str | None, loss: str | None
+    config: Mapping[str, Any], overrides: Sequence[str], model: str | None, data: str | None, loss: str | None
 ) -> list[str]:
     """Load the files of these three options; return the overrides, behind those that choose their parts."""
-    from dsgd.config import content_of
     from dsgd.config.plugins import uses_part
 
     names, choosing = load_code(model, data, loss), []
     overrides = typed_overrides(overrides)
-    config = content_of(config_file(path)) if path else {}
     for option, name in names.items():
         key = SETTINGS[option]
         if any(name in word for word in overrides):  # as in the sweep model=mlp,model.py:Net
@@ -90,21 +86,20 @@ def recorded_options(config: Mapping[str, Any]) -> list[str]:
     return [word for words in each for word in words]
 
 
-def warn_of_changes(config: Path) -> None:
+def warn_of_changes(config: Mapping[str, Any]) -> None:
     """Warn about plug-ins that changed since the configuration was written."""
-    from dsgd.config import content_of
     from dsgd.recording.stored.comparison import changed_plugins
 
-    for changed in changed_plugins(content_of(config).get("plugins")):
+    for changed in changed_plugins(config.get("plugins")):
         say(f"warning: {changed}")
 
 
 @contextmanager
-def known_parts(config: Path | None, in_python: str, overrides: Sequence[str] = ()) -> Iterator[None]:
+def known_parts(file: str | Path, in_python: str, overrides: Sequence[str] = ()) -> Iterator[None]:
     """Say what to do if a recorded run has a part that dsgd does not know, such as a Python function as the model.
 
     Args:
-        config: The configuration file that the block reads. Errors in one that no run recorded stay as they are.
+        file: The configuration file that the block reads. Errors in one that no run recorded stay as they are.
         in_python: The call that does in Python what the command does.
         overrides: The block's overrides. Errors in the parts that they replace stay too.
     """
@@ -115,11 +110,12 @@ def known_parts(config: Path | None, in_python: str, overrides: Sequence[str] = 
     try:
         yield
     except ConfigError as error:
-        if config is None or config.name != "config.yaml" or not config.with_name(EVENTS).is_file():
+        config = config_file(Path(file))
+        if not file or config.name != "config.yaml" or not config.with_name(EVENTS).is_file():
             raise
         replaced = {word.partition("=")[0].strip().removesuffix(".name") for word in overrides}
         own = [key for key in program_parts(content_of(config)) if key not in replaced]
-        others = [one for one in error.problems if re.split(r"[.:[]", one)[0] not in own]
+        others = [one for one in error.problems if one.setting not in own]
         if len(others) == len(error.problems):
             raise
         remedy = f"use {in_python} in Python, or train with a component that a plug-in registers (--plugin)"

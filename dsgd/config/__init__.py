@@ -5,9 +5,7 @@ Names become objects here and nowhere else, by lookup in tables. A configuration
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from copy import deepcopy
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -17,7 +15,7 @@ from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import of_replaced_components, with_overrides
-from dsgd.config.plugins import check_plugins, is_unloaded
+from dsgd.config.plugins import Unloaded, check_plugins
 from dsgd.config.short_forms import SHORT_KEYS, spelled_out
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
@@ -25,7 +23,6 @@ from dsgd.recording.job import Config, resolved
 from dsgd.recording.partial_result import load_call
 from dsgd.recording.stored.opening import stored_settings
 from dsgd.storage.inputs import is_run
-from dsgd.storage.launch import current_launch
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.recipe.learning_rates import Constant
@@ -64,7 +61,8 @@ def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: S
     try:
         return load(path, overrides).run
     except ConfigError as error:
-        if not (isinstance(path, str | Path) and is_unloaded(error) and Path(path).with_name(EVENTS).is_file()):
+        is_unloaded = any(isinstance(problem, Unloaded) for problem in error.problems)
+        if not (isinstance(path, str | Path) and is_unloaded and Path(path).with_name(EVENTS).is_file()):
             raise
         call = load_call(Path(path).parent, content_of(Path(path)))
         raise ConfigError(f"plugins: the run's code is not loaded; read it first, then use {call}.run") from None
@@ -126,12 +124,17 @@ def backend_of(overrides: Sequence[str]) -> Backend:
 
     Raise ConfigError for wrong ones.
     """
-    given, problems = with_overrides({}, overrides)
-    values, more = attempted({"backend": lambda: _backend(given)})
+    return backend_and_keeping({}, overrides)[0]
+
+
+def backend_and_keeping(content: Mapping[str, Any], overrides: Sequence[str]) -> tuple[Backend, Keeping]:
+    given, problems = with_overrides(content, overrides)
+    values, more = attempted({"backend": lambda: _backend(given), "keeping": lambda: _keeping(given)})
+    if unused := of_replaced_components(overrides, more):
+        return backend_and_keeping(content, [override for override in overrides if override not in unused])
     if problems or more:
         raise ConfigError(*problems, *more)
-    backend: Backend = values["backend"]
-    return backend
+    return values["backend"], values["keeping"]
 
 
 def _backend(given: Mapping[str, Any]) -> Any:
@@ -143,8 +146,6 @@ def content_of(path: Path) -> dict[str, Any]:
 
     For that of a run folder, use the folder's copies of graph, matrix and weight files.
     """
-    if str(path) in (configs := current_launch().configs):
-        return deepcopy(configs[str(path)])
     try:
         content = read_file(path)
     except ValueError as error:
@@ -206,7 +207,7 @@ def _refusals(values: Mapping[str, Any]) -> list[str]:
         Run(**values)
     except ValueError as error:
         (problem,) = refused(error, "", values).problems
-        others = {key: value for key, value in values.items() if key != re.split("[.:]", problem)[0]}
+        others = {key: value for key, value in values.items() if key != problem.setting}
         return [problem, *(_refusals(others) if len(others) < len(values) else [])]
     return []
 

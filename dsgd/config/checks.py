@@ -9,6 +9,7 @@ from dsgd.backends.devices import load_torch
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.declarations import declared
 from dsgd.ensemble.resources import available
+from dsgd.errors import MissingFile
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import user_files
 from dsgd.training.settings.named_topology import blame_topology
@@ -75,6 +76,13 @@ def check_backend(backend: Backend, run: Run | None = None) -> None:
         _blamed("backend", traits.torch_device)
 
 
+def check_machine(run: Run, backend: Backend) -> None:
+    """Raise ConfigError for what this machine cannot do."""
+    check_backend(backend, run)
+    check_memory(run, backend)
+    check_model(run)
+
+
 def _check_graph(schedule: Schedule) -> None:
     try:
         check_schedule(mixing(schedule))
@@ -88,7 +96,8 @@ def _check_files(run: Run) -> None:
     elsewhere = topology.files() if topology else ()
     missing = [path for path in user_files(run) if path not in elsewhere and not path.is_file()]
     if missing:
-        raise ConfigError(*(f"{path}: no such file; correct its path in the configuration" for path in missing))
+        reason = "no such file; correct its path in the configuration"
+        raise ConfigError(*(MissingFile(f"{path}: {reason}") for path in missing))
 
 
 def _blamed(path: str, look: Callable[[], T]) -> T:

@@ -9,7 +9,7 @@ from typing import Any
 
 from dsgd.config.short_forms import yielding_to
 from dsgd.config.sweeps import key_of
-from dsgd.errors import InputError, cut, one_line
+from dsgd.errors import InputError, UnknownKey, cut, one_line
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
 from dsgd.training.settings.named_topology import is_schedule_name
 
@@ -36,7 +36,7 @@ def of_replaced_components(overrides: Sequence[str], problems: Sequence[str]) ->
 
     Scripts put common settings first, as in `gradient.rho=0.1 gradient=plain`, and all releases accept that.
     """
-    unknown = tuple(f"{problem.partition(':')[0]}." for problem in problems if ": unknown key" in problem)
+    unknown = tuple(f"{problem.key}." for problem in problems if isinstance(problem, UnknownKey))
     unused = []
     for index, override in enumerate(overrides):
         key = key_of(override)

@@ -4,17 +4,27 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from dsgd.errors import Problem
 from dsgd.training.provenance import plugins
 from dsgd.training.settings.problems import ConfigError, refuse, shown
 from dsgd.training.settings.registry import KINDS
 
-ADD_OPTIONS = "plugins: the run's code is not loaded; it runs as a program, so read it first, then add "
-
 Named = tuple[str, plugins.Parts]  # a plug-in in a configuration: its file, and the parts that it supplies
+
+
+class Unloaded(Problem):
+    """A run's code is not loaded. If that has its model, data or loss, `meant` has the options that load all of it."""
+
+
+def unloaded_code(options: Iterable[str]) -> ConfigError:
+    """Return the error that asks for the options which load a run's code."""
+    words = shlex.join(options)
+    reason = f"the run's code is not loaded; it runs as a program, so read it first, then add {words}"
+    return ConfigError(Unloaded(f"plugins: {reason}").suggesting(words))
 
 
 def load_plugin(file: str | Path, parts: plugins.Parts = ()) -> None:
@@ -37,17 +47,11 @@ def check_plugins(given: Mapping[str, Any]) -> None:
     names = ((plugins.SETTINGS[key], plugins.part_name(file, name)) for file, parts in files for key, name in parts)
     # An override may have replaced a part, whose file is then not needed.
     if any(uses_part(given, name) and name not in KINDS[kind].table for kind, name in names):
-        options = (word for file, parts in files for word in plugins.options_for(file, parts))
-        raise ConfigError(ADD_OPTIONS + shlex.join(options))
+        raise unloaded_code(word for file, parts in files for word in plugins.options_for(file, parts))
     if missing := [file for file, parts in files if not parts and Path(file).name not in here]:
         # The configuration may be a stranger's.
-        remedy = "it runs as a program, so read it first, then add --plugin"
-        raise ConfigError(*(f"plugins: {file} is not loaded; {remedy} {shlex.quote(file)}" for file in missing))
-
-
-def is_unloaded(error: ConfigError) -> bool:
-    """Return True for the error of `check_plugins` about files that are not loaded."""
-    return any(problem.startswith("plugins: ") and " is not loaded; " in problem for problem in error.problems)
+        reason = "is not loaded; it runs as a program, so read it first, then add --plugin"
+        raise ConfigError(*(Unloaded(f"plugins: {file} {reason} {shlex.quote(file)}") for file in missing))
 
 
 def uses_part(given: Mapping[str, Any], name: str) -> bool:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
 from dsgd.ensemble.modules.tensors import trained
-from dsgd.errors import InputError, one_line
+from dsgd.errors import InputError, Problem, one_line
 from dsgd.metrics import METRICS, Metric, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.saved_module import initial_module
@@ -102,7 +102,7 @@ class PartialResult(Result):
         lacking = [name for name in missing if name in needed]
         if not lacking:
             return self._known.run
-        if missing[lacking[0]].startswith("data:"):
+        if Problem(missing[lacking[0]]).key == "data":
             raise InputError(f"{missing[lacking[0]]}; expected the data of the training: put them back")
         config = Evidence(self.folder or self.path).config
         call = load_call(self.path, config, lacking)

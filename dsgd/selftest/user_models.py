@@ -128,7 +128,7 @@ def own_equivalence(code: UserCode) -> Finding:
     try:
         found = _measured(code.run(), "cuda")
     except (ConfigError, KnobError) as error:  # such as for an algorithm to which it does not apply
-        if str(error).startswith("model"):
+        if error.key.partition(".")[0] == "model":
             raise
         return Finding("skipped", str(error))
     listed = ", ".join(f"{name} {value:.3g}" for name, value in found.items())

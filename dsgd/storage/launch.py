@@ -1,48 +1,11 @@
-"""Record where a command has started and which configuration it has read, so that `dsgd resume` needs neither again."""
+"""Recognize the directory in which a command has started, so that `dsgd resume` can return to it."""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable
 from pathlib import Path
-from typing import Any
-
-
-@dataclass
-class Launch:
-    """The state of one command.
-
-    Args:
-        configs: The contents of its configuration file, by the file's name. The command reads the file only once.
-        check: Holds each request of a resumed command to the folder's record, and returns it or raises ConfigError.
-        recorded: Its folder has recorded a request of it.
-    """
-
-    configs: dict[str, dict[str, Any]] = field(default_factory=dict)
-    check: Callable[[Any], Any] | None = None
-    recorded: bool = False
-
-
-_CURRENT: ContextVar[Launch] = ContextVar("launch")
-
-
-@contextmanager
-def launching(launch: Launch) -> Iterator[None]:
-    """Run a command in the block."""
-    token = _CURRENT.set(launch)
-    try:
-        yield
-    finally:
-        _CURRENT.reset(token)
-
-
-def current_launch() -> Launch:
-    """Return the state of the running command; an empty one in a Python program."""
-    return _CURRENT.get(Launch())
 
 
 def directory_digest(directory: Path = Path()) -> str:

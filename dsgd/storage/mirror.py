@@ -30,7 +30,7 @@ FORMAT = 2
 NOT_COPIED = (LINK, LOCK, "wandb")  # W&B has a server, and its logs may hold credentials
 # Each of these files says that others are complete, so they are copied last, in this order.
 COMMITS = ("config.yaml", MANIFEST, "summary.json")
-KINDS = {"config.yaml": "run", "equivalence.json": "equivalence", "study.json": "study"}  # any other is a sweep
+KINDS = {"config.yaml": "run", "equivalence.json": "equivalence", "study.json": "study"}  # others have no mark
 
 _OPEN: ContextVar[tuple[Mirror, ...]] = ContextVar("mirrors", default=())
 
@@ -77,7 +77,7 @@ class Mirror:
             return
         if stored == owner:
             self._link(stored)
-        elif kind not in ("", next((KINDS[name] for name in KINDS if name in names), "sweep")):
+        elif kind is None or (kind and any((name in names) != (KINDS[name] == kind) for name in KINDS)):
             way = f"dsgd resume FOLDER --storage {shlex.quote(address)} continues them, or in Python resume=True"
             raise StorageError(f"got {address}, which holds results already; expected a new address ({way})")
         elif owner != "" and not self._is_empty():
@@ -289,7 +289,7 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
     Args:
         folder: The output folder. If it is absent or empty, it is fetched from the storage.
         storage: A shared path or an fsspec address.
-        kind: The stored results that are continued: one of `KINDS`, "sweep", "" for any, or None.
+        kind: The stored results that are continued: "run", a kind of job, "" for any, or None.
 
     Raises:
         ConfigError: The storage cannot be used.

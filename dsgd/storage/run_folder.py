@@ -292,11 +292,15 @@ def read_environment(path: str | Path) -> dict[str, Any]:
     return json_in(Path(path) / "env.json")
 
 
+class OtherFormat(InputError):
+    """A later release has written the folder, which may be intact."""
+
+
 def check_format(path: str | Path) -> None:
     """Raise ValueError if a later release wrote the folder in a format that this one does not know."""
     with suppress(FileNotFoundError):
         if (written := read_environment(path).get("format", 1)) != FORMAT:
-            raise InputError(
+            raise OtherFormat(
                 f"{path}: got format {written}; expected {FORMAT}: use the dsgd that wrote it, or a later one"
             )
 

@@ -1,6 +1,6 @@
 """The index of a folder of many runs: each command or call records which runs it has requested.
 
-    FOLDER/run_index/1f3a9c2e5b70/request.json   FOLDER/runs/NAME
+    FOLDER/run_index/1f3a9c2e5b70/{request.json, job.json}   FOLDER/runs/NAME
 
 Each request has a file and a lock of its own, so several jobs can fill one folder, also from different machines. A
 request holds its lock while it trains, which reserves its unfinished runs: a lock per run would need thousands of open
@@ -22,7 +22,7 @@ from dsgd.errors import InputError
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.locks import LOCK, Busy, refuse_busy
 
-INDEX, REQUEST = "run_index", "request.json"
+INDEX, REQUEST, JOB = "run_index", "request.json", "job.json"
 TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
@@ -84,10 +84,29 @@ class Request:
         runs = json.dumps([[entry.name, entry.label, entry.digest] for entry in self.entries])
         return folder / INDEX / hashlib.sha256(runs.encode()).hexdigest()[:12]
 
-    def write(self, folder: Path) -> None:
-        """Record the request in a folder of many runs."""
+    def write(self, folder: Path, job: JobRecord | None = None) -> None:
+        """Record the request in a folder of many runs, after the job that has made it."""
         (place := self.place_in(folder)).mkdir(parents=True, exist_ok=True)
+        if job:
+            write_atomically(place / JOB, json.dumps(vars(job)) + "\n")
         write_atomically(place / REQUEST, json.dumps(vars(self) | {"entries": [*map(vars, self.entries)]}) + "\n")
+
+
+@dataclass(frozen=True)
+class JobRecord:
+    """The kind and the description of the job behind a request, and the words of its command, which are only shown."""
+
+    kind: str
+    command: list[str]
+    description: dict[str, Any]
+
+
+def read_job(folder: Path, request: Request) -> JobRecord | None:
+    """Return the job behind a request; None if its file is missing or damaged."""
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        content = json_in(request.place_in(folder) / JOB)
+        return JobRecord(str(content["kind"]), [*map(str, content["command"])], dict(content["description"]))
+    return None
 
 
 def read_request(file: Path) -> Request:

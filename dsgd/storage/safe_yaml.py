@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from dsgd.errors import InputError, dotted
+from dsgd.errors import InputError, MissingFile, dotted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,7 +42,7 @@ _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 def read_file(path: Path) -> Any:
     """Read the value in a file. Raise ValueError, with the position, for any error in it."""
     if not path.exists():
-        raise InputError(f"{path}: no such file; expected a YAML file")
+        raise InputError(MissingFile(f"{path}: no such file; expected a YAML file"))
     if not path.is_file():
         raise InputError(f"{path}: not a file; expected a YAML file")
     return read_text(_text(path), str(path))

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, is_dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from dsgd.errors import InputError
+from dsgd.errors import InputError, MissingFile
 from dsgd.reports.figures import Figure
 from dsgd.statistics import Claim
 from dsgd.storage import run_folder
@@ -115,7 +115,7 @@ def find_study(name_or_path: str) -> Study:
     if name_or_path.endswith(".py"):
         path = Path(name_or_path)
         if not path.is_file():
-            raise InputError(f"{name_or_path}: no such file; expected a study's")
+            raise InputError(MissingFile(f"{name_or_path}: no such file; expected a study's"))
         return _load(path, own=True)
     known = study_files()
     if name_or_path not in known:

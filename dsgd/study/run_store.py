@@ -22,11 +22,12 @@ from dsgd.reports.code_labels import code_labels
 from dsgd.storage.files import json_in, writable
 from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
-from dsgd.storage.locks import is_locked, refuse_busy
+from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
     CONFIG,
     SUMMARY,
+    OtherFormat,
     Row,
     check_format,
     has_config,
@@ -38,6 +39,7 @@ from dsgd.storage.run_folder import (
 )
 from dsgd.storage.run_index import (
     INDEX,
+    JOB,
     REQUEST,
     TUNING,
     Entry,
@@ -50,6 +52,7 @@ from dsgd.storage.run_index import (
 from dsgd.storage.run_state import RESULTS as RESULTS
 from dsgd.storage.run_state import state_of
 from dsgd.storage.safe_yaml import flat
+from dsgd.study.job_kinds import KINDS
 
 State = Literal[
     "waiting", "running", "finished", "stopped early", "diverged", "failed", "damaged", "replaced", "unsupported"
@@ -71,6 +74,7 @@ class Contents:
     summary: dict[str, Any] = field(default_factory=dict)
     rows: list[Row] = field(default_factory=list)
     may_be_intact: bool = False  # it counts as damaged because the system or this release cannot read it
+    is_config_damaged: bool = False
 
 
 @dataclass(frozen=True)
@@ -96,39 +100,48 @@ class RunStore:
     runs: list[StoredRun]
     warnings: list[str]
 
-    def commands(self) -> list[str]:
-        """Return the command lines whose runs count, the latest last. Anybody may have written them."""
-        newest = sorted((run.request for run in self.runs if not run.replaced), key=lambda one: -one.order)
-        return [*dict.fromkeys(one.command for one in newest if one.command)][::-1]
-
 
 def holds_runs(folder: Path) -> bool:
     """Return True for a folder of many runs, also before the first of them has started."""
     return not has_config(folder) and ((folder / INDEX).is_dir() or (folder / "runs").is_dir())
 
 
-def refuse_foreign(folder: Path, mark: str, expected: str) -> None:
-    """Raise ConfigError unless a folder is writable, and new, empty, or of the kind that has the file `mark`."""
+class FolderError(ConfigError, FileExistsError):
+    """The folder cannot take a job's results."""
+
+
+def refuse_foreign(folder: Path, kind: str) -> None:
+    """Raise FolderError unless a folder is writable, and new, empty, or one that a job of this kind may continue."""
     try:
-        refuse_busy(folder)
-        # Another job may start meanwhile. Its first write makes the folder a sweep's, so that is looked for last.
-        try:
-            refuse_occupied(folder)
-        except FileExistsError:
-            tuned = (folder / TUNING / INDEX).is_dir()
-            if folder.is_symlink() or not (tuned or is_sweep(folder) if mark == SWEEP else (folder / mark).is_file()):
-                raise
+        refuse_occupied(folder)
     except OSError as error:
-        raise ConfigError(f"out: {error}, or that of {expected}") from None
+        # Another job may start meanwhile. Its first write makes the folder a sweep's, so that is looked for last.
+        is_shared = KINDS[kind].shared and (is_sweep(folder) or (folder / TUNING / INDEX).is_dir())
+        is_own = (is_shared or job_kind(folder) == kind) and not folder.is_symlink()
+        if not (is_own or any((folder / file).is_file() for file in KINDS[kind].own_files)):
+            expected = "a sweep" if KINDS[kind].shared else f"an earlier dsgd {kind}"
+            raise FolderError(f"out: {error}, or that of {expected}") from None
     if not writable(folder):
-        raise ConfigError(f"out: got {folder}, which cannot be written; expected a folder with write access")
+        raise FolderError(f"out: got {folder}, which cannot be written; expected a folder with write access")
+
+
+def job_kind(folder: Path) -> str | None:
+    """Return the kind of the job that has a folder to itself, or else "sweep"; None for a folder without many runs."""
+    if has_config(folder):
+        return None
+    for kind in ("study", "equivalence", "sweep"):
+        if (folder / f"{kind}.json").is_file():
+            return kind
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        kind = json_in(folder / INDEX / names_in(folder / INDEX)[0] / JOB)["kind"]
+        if not KINDS[kind].shared:
+            return kind
+    return "sweep" if (folder / INDEX).is_dir() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}")) else None
 
 
 def is_sweep(folder: Path) -> bool:
     """Return True for the folder of a sweep, from Python or the command line. That of dsgd 0.3 may have runs alone."""
-    if any((folder / mark).is_file() for mark in (CONFIG, "study.json", EQUIVALENCE)):
-        return False
-    return (folder / INDEX).is_dir() or (folder / SWEEP).is_file() or any(folder.glob(f"runs/{'[0-9a-f]' * 20}"))
+    return job_kind(folder) == "sweep"
 
 
 def sweep_of(path: Path) -> Path | None:
@@ -166,6 +179,7 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
 
     Parsing config.yaml takes longer than all the rest, so it is checked only against a given `config`.
     """
+    is_config = False
     try:
         # The summary is written last and read first, so the log of a run that ends meanwhile is complete.
         summary = read_summary(path) if (path / SUMMARY).exists() else {}
@@ -174,18 +188,17 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
         check_format(path)
         if config is not None:
             # An earlier release has not written the settings that came later, nor the plug-ins of another command.
-            needed = {name for name, value in config.items() if value != LATER_SETTINGS.get(name)} - {
-                "plugins",
-                "network",
-            }
-            if needed - read_config(path).keys():
-                return Contents(
-                    "damaged", f"{path / CONFIG}: got an incomplete configuration; expected that of the run"
-                )
+            needed = {name for name, value in config.items() if value != LATER_SETTINGS.get(name)}
+            is_config = True
+            if needed - {"plugins", "network", *read_config(path)}:
+                raise ValueError(f"{path / CONFIG}: got an incomplete configuration; expected that of the run")
+            is_config = False
         check_log(path, summary, rows := read_history(path))
     except (OSError, ValueError) as error:
         unread = any(isinstance(one, OSError) and one.errno not in (None, ENOENT) for one in (error, error.__context__))
-        return Contents("damaged", str(error), may_be_intact=unread or str(error).startswith(f"{path}: got format"))
+        return Contents(
+            "damaged", str(error), may_be_intact=unread or isinstance(error, OtherFormat), is_config_damaged=is_config
+        )
     state = state_of(summary)
     if state == "diverged" and not (rows and "diverged" in rows[-1]):
         rows = [*rows, {"step": summary["diverged_after"], "diverged": 1.0}]

@@ -17,21 +17,21 @@ from __future__ import annotations
 
 import re
 import shlex
+import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
+from dsgd.recording.display.console import say
 from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
-from dsgd.storage.locks import locked
-from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_state import state_of
 from dsgd.study import portable
 from dsgd.study.analysis.results import Key, Results
@@ -54,7 +54,7 @@ from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
-    from dsgd.study.sweeps.trainer import KeptRuns
+    from dsgd.study.sweeps.jobs import Trainer
     from dsgd.training.engine.loop import Observer
     from dsgd.training.run import Run
 
@@ -146,115 +146,160 @@ def conduct(
         StudyError: The report failed, or some runs did. The others are finished and stored, and the next call retries.
     """
     from dsgd.backends.local import LocalBackend
-    from dsgd.backends.session import reusing_workers
     from dsgd.recording.checkpointing import Keeping
-    from dsgd.study.sweeps.trainer import KeptRuns
+    from dsgd.study.sweeps.jobs import execute
+    from dsgd.study.sweeps.trainer import Execution
 
-    began = time.perf_counter()
     study = find_study(study) if isinstance(study, str) else study
-    preset, settings = settings_of(study, preset, seed)
-    known = [field.name for field in fields(settings)]
-    if unknown := [name for name in changes or {} if name not in known]:
-        raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
-    settings = replace(settings, **(changes or {}))
-    if settings.seeds < 1:
-        raise bad_value("seeds", settings.seeds, "at least 1")
+    job = replace(StudyJob.of(study, preset, seed, words, changes or {}), key=key, tell=tell)
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
-    accepts = declared(StudyTraits, study).accepts_divergence
-    backend, keeping = backend or LocalBackend(), Keeping(checkpoint_every)
-    kept = KeptRuns(folder, backend, workers, runs_a_worker, keeping, lambda _: observers, track, progress, accepts)
-    asked = Asked(study, preset, settings, tuple(words), began, tuple(where), bool(words) or not changes, key=key)
-    with mirrored(folder, storage, "study"):
-        _refuse_foreign(folder, study)
-        with locked(folder), reusing_workers():
-            if portable.is_carried(folder):
-                portable.unpack(folder)
-            try:
-                return _in_two_looks(asked, kept, tell)
-            finally:
-                portable.pack(folder)
-
-
-def _in_two_looks(asked: Asked, kept: KeptRuns, tell: Callable[[str], None]) -> dict[str, Any]:
-    """Return the summary of one round, or of a second one with twice the seeds if a verdict is inconclusive.
-
-    Settings with `looks` = 1 have one round.
-    """
-    from dsgd.ensemble.process_state import filtered_warnings
-
-    summary = _answer(asked, kept)
-    if declared(SettingsTraits, asked.settings).looks < 2:
-        return summary
-    if open_claims := [claim["name"] for claim in summary["claims"] if claim["verdict"] == "inconclusive"]:
-        tell(f"inconclusive: {', '.join(open_claims)}; the seeds are doubled, once")
-        with filtered_warnings("ignore"):  # the settings have warned already
-            doubled = replace(asked.settings, seeds=2 * asked.settings.seeds)
-        summary = _answer(replace(asked, settings=doubled, trained=summary["trained"], look=2), kept)
-    return summary
+    execution = Execution(
+        backend=backend or LocalBackend(),
+        workers=workers,
+        runs_a_worker=runs_a_worker,
+        keeping=Keeping(checkpoint_every),
+        observers=lambda label: observers,
+        track=track,
+        progress=progress,
+        storage=storage,
+        command=job.command(where, folder),
+    )
+    return execute(job, folder, execution)
 
 
 @dataclass(frozen=True)
-class Asked:
-    """The arguments of one round; `words` are the changes as on the command line, `began` is a clock's time.
+class StudyJob:
+    """A study with its settings. `words` change the preset as on the command line; None if only a program can."""
 
-    `where` are the overrides for the backend. `told` is False if the words do not contain all changes. `trained` is the
-    number of runs trained in the previous round.
-    """
-
+    kind: ClassVar[str] = "study"
     study: Study
     preset: str
     settings: Any
-    words: tuple[str, ...]
-    began: float
-    where: tuple[str, ...] = ()
-    told: bool = True
-    trained: int = 0
-    look: int = 1
+    words: Sequence[str] | None
     key: Callable[[Run], str] | None = None
+    tell: Callable[[str], None] = say
+
+    @classmethod
+    def of(
+        cls,
+        study: Study,
+        preset: str | None,
+        seed: int | None,
+        words: Sequence[str],
+        changes: Mapping[str, Any] | None = None,
+    ) -> StudyJob:
+        """Return the job of a changed preset. Without `changes`, they are read from the words."""
+        from dsgd import config
+
+        preset, settings = settings_of(study, preset, seed)
+        if changes is None:
+            changes = config.changes(settings, words)
+        known = [field.name for field in fields(settings)]
+        if unknown := [name for name in changes if name not in known]:
+            raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
+        settings = replace(settings, **changes)
+        if settings.seeds < 1:
+            raise bad_value("seeds", settings.seeds, "at least 1")
+        return cls(study, preset, settings, words if words or not changes else None)
+
+    def command(self, where: Sequence[str], folder: Path) -> list[str]:
+        """Return the words of the command that continues the study; none if no command can."""
+        name = self.describe()["study"]
+        if not name or self.words is None:
+            return []
+        return _line(self, name, [*self.words, *where, *plugins.named(), "--out", str(folder)])
+
+    def samples(self) -> Sequence[Run]:
+        return ()
+
+    def describe(self) -> dict[str, Any]:
+        own = next((plugin.file for plugin in plugins.carried() if plugin.name == self.study.__name__), "")
+        name = own or (study_name(self.study) if study_name(self.study) in study_files() else "")
+        return {"study": name, "preset": self.preset, "seed": self.settings.seed, "words": self.words}
+
+    @classmethod
+    def restore(cls, description: Mapping[str, Any]) -> StudyJob | None:
+        name = description["study"]
+        loaded: dict[str, Any] = {Path(plugin.file).name: sys.modules[plugin.name] for plugin in plugins.carried()}
+        study = find_study(name) if name in study_files() else loaded.get(Path(name).name)
+        if study is None or description["words"] is None:
+            return None
+        return cls.of(study, description["preset"], description["seed"], description["words"])
+
+    def conduct(self, trainer: Trainer) -> dict[str, Any]:
+        folder = trainer.kept.folder
+        _refuse_other_study(folder, self.study)
+        if portable.is_carried(folder):
+            portable.unpack(folder)
+        try:
+            return _in_two_looks(self, trainer)
+        finally:
+            portable.pack(folder)
 
 
-def _answer(asked: Asked, kept: KeptRuns) -> dict[str, Any]:
-    """Train the missing runs, write the report on all of them, and return the summary."""
+def _in_two_looks(job: StudyJob, trainer: Trainer) -> dict[str, Any]:
+    """Return the summary of one look, or of a second one with twice the seeds if a verdict is inconclusive."""
+    from dsgd.ensemble.process_state import filtered_warnings
+
+    summary = _answer(job, trainer, {"looks": 0, "trained": 0, "seconds": 0.0})
+    open_claims = [claim["name"] for claim in summary["claims"] if claim["verdict"] == "inconclusive"]
+    if open_claims and declared(SettingsTraits, job.settings).looks > 1:
+        job.tell(f"inconclusive: {', '.join(open_claims)}; the seeds are doubled, once")
+        with filtered_warnings("ignore"):  # the settings have warned already
+            doubled = replace(job.settings, seeds=2 * job.settings.seeds)
+        summary = _answer(replace(job, settings=doubled), trainer, summary)
+    return summary
+
+
+def _answer(job: StudyJob, trainer: Trainer, before: Mapping[str, Any]) -> dict[str, Any]:
+    """Train the missing runs, write the report, and return the summary, which adds to the one `before`."""
     from dsgd.study.setting import setting_line
 
-    runs = asked.study.runs(asked.settings)
-    folders, trained = _trained(asked, runs, kept)
-    traits = declared(StudyTraits, asked.study)
+    began = time.perf_counter()
+    runs = job.study.runs(job.settings)
+    folders, trained = _trained(job, runs, trainer)
+    traits = declared(StudyTraits, job.study)
     for later, repeated in ((traits.more_runs, True), (traits.runs_after, False)):
-        while later and (further := _further(asked, later, folders, runs)):
-            more, trained_then = _trained(asked, further, kept)
+        while later and (further := _further(job, later, folders, runs)):
+            more, trained_then = _trained(job, further, trainer)
             runs, folders, trained = {**runs, **further}, folders | more, trained + trained_then
             if not repeated:
                 break
-    with _making(asked.study, "report"):
+    with _making(job.study, "report"):
         histories = _histories(folders, runs)
-        report = asked.study.report(asked.settings, histories)
-        report = replace(report, notes=[*report.notes, *pilot_notes(asked.study, _command(asked))])
-        summary = _summary(asked, report, setting_line(runs.values()), set(folders.values()), asked.trained + trained)
-        _write(kept.folder, summary, report)
+        report = job.study.report(job.settings, histories)
+        report = replace(report, notes=[*report.notes, *pilot_notes(job.study, _command(job))])
+        summary = _summary(job, report, setting_line(runs.values()), set(folders.values()))
+        added = {"looks": 1, "trained": trained, "seconds": time.perf_counter() - began}
+        summary |= {name: before[name] + amount for name, amount in added.items()}
+        _write(trainer.kept.folder, summary, report)
     return summary
 
 
 def _further(
-    asked: Asked, later: Callable[[Any, Any], dict[str, Run]], folders: Mapping[Any, Path], runs: Mapping[Any, Run]
+    job: StudyJob, later: Callable[[Any, Any], dict[str, Run]], folders: Mapping[Any, Path], runs: Mapping[Any, Run]
 ) -> dict[str, Run]:
     """Return the runs that a function of the study asks for, given the finished ones."""
-    with _making(asked.study, "further runs"):
-        further = later(asked.settings, _histories(folders, runs))
+    with _making(job.study, "further runs"):
+        further = later(job.settings, _histories(folders, runs))
         if same := further.keys() & folders.keys():
             raise InputError(f"{min(map(str, same))} is the label of two runs; give each its own")
     return further
 
 
-def _trained(asked: Asked, runs: Mapping[Any, Run], kept: KeptRuns) -> tuple[dict[Any, Path], int]:
+def _trained(job: StudyJob, runs: Mapping[Any, Run], trainer: Trainer) -> tuple[dict[Any, Path], int]:
     """Train the missing runs; return the folders of all runs and the number trained."""
     from dsgd.study.sweeps.placement import place
     from dsgd.training.provenance.fingerprint import key
 
     keys = {str(label): label for label in runs}
-    placed = place(kept.folder, {text: runs[label] for text, label in keys.items()}, keys, key=asked.key or key)
-    _mark(kept.folder, asked)
-    return {label: placed.folders[str(label)] for label in runs}, kept.train_missing(placed)
+    placed = place(trainer.kept.folder, {text: runs[label] for text, label in keys.items()}, keys, key=job.key or key)
+    marking = {"study": study_name(job.study)}
+    if trainer.kept.command:
+        marking["command"] = shlex.join(trainer.kept.command[:-2])  # without --out, since the folder may move
+    trainer.mark(MARK, marking)
+    trained = trainer.train(placed, declared(StudyTraits, job.study).accepts_divergence)
+    return {label: placed.folders[str(label)] for label in runs}, trained
 
 
 def _histories(folders: Mapping[Any, Path], runs: Mapping[Any, Run]) -> Any:
@@ -264,24 +309,21 @@ def _histories(folders: Mapping[Any, Path], runs: Mapping[Any, Run]) -> Any:
     return Results(keyed, {key: (folders[key], runs[key]) for key in keyed}) if len(keyed) == len(found) else found
 
 
-def _summary(asked: Asked, report: Report, setting: str, folders: set[Path], trained: int) -> dict[str, Any]:
+def _summary(job: StudyJob, report: Report, setting: str, folders: set[Path]) -> dict[str, Any]:
     summary: dict[str, Any] = run_folder.jsonable(
         {
-            "study": study_name(asked.study),
-            "preset": asked.preset,
+            "study": study_name(job.study),
+            "preset": job.preset,
             "claims": [one.row() for one in judge(report.claims)],
-            "command": _command(asked),
-            "seed": asked.settings.seed,
+            "command": _command(job),
+            "seed": job.settings.seed,
             "versions": host.versions(),
             "git": host.git_commit(),
-            "question": asked.study.question,
+            "question": job.study.question,
             "answer": report.answer,
             "setting": setting,
-            "seeds": asked.settings.seeds,
-            "looks": asked.look,
+            "seeds": job.settings.seeds,
             **_cost(folders),
-            "trained": trained,
-            "seconds": time.perf_counter() - asked.began,
         }
     )
     return summary
@@ -330,28 +372,16 @@ def _cost(folders: set[Path]) -> dict[str, Any]:
     return {"runs": len(folders), "diverged": diverged, "run_seconds": seconds, "machine": machine}
 
 
-def _command(asked: Asked) -> str:
+def _command(job: StudyJob) -> str:
     """Return the command that repeats the study; files are given by name, without their folders."""
-    path = Path(declared(StudyTraits, asked.study).__file__ or study_name(asked.study))
+    path = Path(declared(StudyTraits, job.study).__file__ or study_name(job.study))
     own = path.suffix != ".py" or study_files().get(path.stem) == path
     named = path.stem if own else path.name
-    return _line(asked, named, [FOLDERS.sub("", word) for word in (*asked.words, *plugins.named())])
+    return shlex.join(_line(job, named, [FOLDERS.sub("", word) for word in (*(job.words or ()), *plugins.named())]))
 
 
-def _line(asked: Asked, named: str, words: Sequence[str]) -> str:
-    return shlex.join(["dsgd", "study", named, "--preset", asked.preset, "--seed", str(asked.settings.seed), *words])
-
-
-def command_of(folder: Path) -> str | None:
-    """Return the command that continues the study in a folder; None if the folder does not say how it was started.
-
-    All words are quoted for the shell, whoever wrote them.
-    """
-    try:
-        words = shlex.split(str(json_in(folder / MARK)["command"]))
-    except (OSError, ValueError, KeyError):
-        return None
-    return shlex.join([*words, "--out", str(folder)]) if words[:2] == ["dsgd", "study"] else None
+def _line(job: StudyJob, named: str, words: Sequence[str]) -> list[str]:
+    return ["dsgd", "study", named, "--preset", job.preset, "--seed", str(job.settings.seed), *words]
 
 
 def how_begun(folder: Path, name: str) -> str:
@@ -361,28 +391,13 @@ def how_begun(folder: Path, name: str) -> str:
     return f"{MARK} does not say with which preset, seed and settings it was begun; name them: {line}"
 
 
-def _refuse_foreign(folder: Path, study: Study) -> None:
-    """Raise FileExistsError unless `folder` is absent, empty, or this study's own from an earlier call."""
-    name = study_name(study)
+def _refuse_other_study(folder: Path, study: Study) -> None:
+    """Raise FileExistsError if the folder has the runs of another study."""
+    stem = Path(declared(StudyTraits, study).__file__ or study_name(study)).stem
     with suppress(OSError, ValueError):
         marking = json_in(folder / MARK)
         # dsgd 0.1 marked the folder of `a.b.py` by `b` alone.
-        if marking.get("study") == name or marking == {"study": _stem(study).rpartition(".")[2]}:
+        if marking.get("study") == study_name(study) or marking == {"study": stem.rpartition(".")[2]}:
             return
     if not portable.is_carried(folder):
         run_folder.refuse_occupied(folder)
-
-
-def _stem(study: Study) -> str:
-    return Path(declared(StudyTraits, study).__file__ or study_name(study)).stem
-
-
-def _mark(folder: Path, asked: Asked) -> None:
-    """Record the study and its command in the folder, as far as words can express it."""
-    own = next((plugin.file for plugin in plugins.carried() if plugin.name == asked.study.__name__), None)
-    named = own or (study_name(asked.study) if study_name(asked.study) in study_files() else None)
-    marking = {"study": study_name(asked.study)}
-    if named and asked.told:
-        marking["command"] = _line(asked, named, [*asked.words, *asked.where, *plugins.named()])
-    folder.mkdir(parents=True, exist_ok=True)
-    write_atomically(folder / MARK, run_folder.to_json(marking) + "\n")

@@ -193,8 +193,7 @@ def test_a_command_that_loses_its_only_gpu_goes_on_in_a_worker(dsgd_command):
 
 
 @pytest.mark.usefixtures("spoiled_after_step_3")
-def test_a_script_without_workers_stops_and_fails_no_other_run(small, tmp_path, monkeypatch):
-    monkeypatch.setattr("dsgd.study.sweeps.trainer._is_command", lambda: False)
+def test_a_script_without_workers_stops_and_fails_no_other_run(small, tmp_path):
     with pytest.raises(StudyError, match=r"in a new process.*ECC.*plain=true.*checkpoint"):
         dsgd.sweep(dsgd.grid(small, steps=[5, 6]), out=tmp_path / "s", progress=False)
     assert len([*tmp_path.glob("s/runs/*/summary.json")]) == 1

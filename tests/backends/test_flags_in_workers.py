@@ -58,7 +58,7 @@ def test_the_workers_of_a_run_have_the_flags_for_that_run_alone(fleet, small):
 @pytest.mark.slow
 def test_the_workers_of_a_sweep_have_the_flags(small, tmp_path):
     runs = {str(n): small(n=n, steps=1, metrics=(Flags(),)) for n in (3, 4)}
-    kept = KeptRuns(tmp_path, LocalBackend("cpu"), workers=2, runs_a_worker=1)
+    kept = KeptRuns(tmp_path, backend=LocalBackend("cpu"), workers=2, runs_a_worker=1)
     with users_flags():
         kept.train_missing(placed := place(tmp_path, runs))
     assert [flags_in(read_history(placed.folders[label])) for label in runs] == [SET, SET]

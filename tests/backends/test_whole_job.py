@@ -127,7 +127,7 @@ def test_the_workers_of_a_sweep_leave_sigterm_to_their_parent_which_ends_them(sm
         runs["4"].learning_rate.open(1)
 
     in_thread(terminate_workers)
-    kept = KeptRuns(tmp_path, LocalBackend("cpu"), progress=progress, workers=2, runs_a_worker=1)
+    kept = KeptRuns(tmp_path, backend=LocalBackend("cpu"), progress=progress, workers=2, runs_a_worker=1)
     with pytest.raises(Terminated) as _kept_as_in_a_notebook:
         kept.train_missing(place(tmp_path, runs))
     assert len(workers) == 2

@@ -18,7 +18,7 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.cli.advice import for_command
 from dsgd.cli.entry import _show_warnings_once
-from dsgd.cli.options import config_and_overrides
+from dsgd.cli.options import read_settings
 from dsgd.config import ConfigError, read
 from dsgd.config.overrides import with_overrides
 from dsgd.config.program_parts import program_parts
@@ -223,7 +223,7 @@ def test_the_advice_on_a_users_files_works_on_the_command_line(said, dsgd_comman
 @pytest.mark.slow
 def test_every_setting_that_a_message_on_data_or_losses_names_can_be_typed(dsgd_command, own_parts):
     Path("own.py").write_text(FILE.format(arguments="", layers="", data="(x, classes)", loss=None))
-    _, words = config_and_overrides([], "own.py:net", "own.py:load")
+    words = read_settings([], "own.py:net", "own.py:load", None).words
     folders = "data/adapters", "data/conversion", "data/lazy", "training/validation", "training/recipe"
     typed = set()
     for file in (file for folder in folders for file in Path(dsgd.__path__[0], folder).glob("*.py")):

@@ -13,7 +13,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset, random_split
 
 import dsgd
-from dsgd.cli.options import config_and_overrides
+from dsgd.cli.options import read_settings
 from dsgd.data import Dirichlet, from_torch
 from dsgd.data.returned import data_set_of
 from dsgd.storage.run_folder import read_history
@@ -59,7 +59,7 @@ def command(fresh_command):
 
 
 def run_of(*words, model="model.py:Net", data="data.py:load"):
-    return dsgd.load_config(*config_and_overrides([*words, "n=2", "batch_size=2"], model, data))
+    return read_settings([*words, "n=2", "batch_size=2"], model, data, None).config({}).run
 
 
 @pytest.mark.slow

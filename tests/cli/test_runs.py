@@ -145,7 +145,7 @@ def test_a_study_is_shown_again(dsgd_command):
     (folder / "summary.json").write_text(json.dumps(summary))
     lines = dsgd_command("show", "runs/study")[1].splitlines()
     assert lines[2] == "supported  claim  it adds  2.00  [1.50, 2.50]"
-    assert lines[-1] == "  dsgd study sums --preset smoke"
+    assert lines[-1] == "  dsgd study sums --preset smoke --out runs/study"
     assert listed(dsgd_command)["runs/study"]["runs"] == 3
 
 

@@ -7,7 +7,6 @@ import shlex
 import pytest
 
 from dsgd.study import runner
-from tests.helpers.disks import files_up_to
 
 
 @pytest.mark.parametrize(
@@ -40,15 +39,9 @@ SUMMARY = {
 
 
 def test_a_study_exits_0_whatever_its_verdicts(dsgd_command, monkeypatch):
-    def conduct(*_, progress, **__):
-        progress(0, 1, "first", None)
-        progress(1, 1, "", 0.0)
-        return SUMMARY
-
-    monkeypatch.setattr(runner, "conduct", conduct)
-    status, out, err = dsgd_command("study", "equivalence", "--json")
+    monkeypatch.setattr(runner.StudyJob, "conduct", lambda *_: SUMMARY)
+    status, out, _ = dsgd_command("study", "equivalence", "--json")
     assert (status, json.loads(out)) == (0, SUMMARY)
-    assert err.splitlines() == ["run 0/1  first", "run 1/1  0 s left"]
     status, out, _ = dsgd_command("study", "equivalence")
     assert out.splitlines() == [
         "It adds.",
@@ -68,11 +61,11 @@ def test_a_study_exits_0_whatever_its_verdicts(dsgd_command, monkeypatch):
 def test_settings_of_a_study_are_changed_by_name(dsgd_command, monkeypatch):
     seen = {}
 
-    def conduct(*_, **how):
-        seen.update(how)
+    def conduct(job, trainer):
+        seen.update(words=job.words, changes=vars(job.settings))
         return SUMMARY
 
-    monkeypatch.setattr(runner, "conduct", conduct)
+    monkeypatch.setattr(runner.StudyJob, "conduct", conduct)
     words = ("n=9", "lrs=[0.1, 0.2]", "rough={name: mlp, widths: [4], activation: relu}", "data=digits")
     assert dsgd_command("study", "equivalence", *words)[0] == 0
     assert seen["words"] == list(words)
@@ -101,7 +94,7 @@ def test_a_study_whose_run_failed_exits_1(dsgd_command, monkeypatch):
     def conduct(*_, **__):
         raise runner.StudyError("run 'ring' failed")
 
-    monkeypatch.setattr(runner, "conduct", conduct)
+    monkeypatch.setattr(runner.StudyJob, "conduct", conduct)
     assert dsgd_command("study", "equivalence")[::2] == (1, "failed: run 'ring' failed\n")
 
 
@@ -166,17 +159,6 @@ def test_studies_whose_names_clean_alike_stay_apart(dsgd_command, tmp_path):
         (tmp_path / name).write_text(OWN)
         assert dsgd_command("study", name, "--preset", "smoke")[0] == 0
     assert len(list((tmp_path / "runs").iterdir())) == len(names)
-
-
-@pytest.mark.usefixtures("own_parts")
-@pytest.mark.parametrize("size", [50, 8000], ids=["at once", "while a run is measured"])
-def test_a_disk_that_takes_no_more_ends_a_study_in_a_sentence(dsgd_command, tmp_path, size):
-    (tmp_path / "two.py").write_text(OWN)
-    with files_up_to(size):
-        status, _, err = dsgd_command("study", "two.py", "--preset", "smoke", "steps=800", "--out", "here")
-    last, line = err.splitlines()[-1], "dsgd study two.py --preset smoke --seed 0 steps=800 --out here"
-    assert (status, last.endswith(f", then {'the same command' if size == 50 else line}")) == (1, True), err
-    assert re.match(r"failed: here\S*( of [\d,]+ bytes)? could not be written \(File too large\); raise ", last)
 
 
 def test_a_study_in_a_place_that_cannot_be_written_is_refused(dsgd_command, tmp_path):

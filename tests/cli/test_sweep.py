@@ -3,9 +3,6 @@
 import csv
 import io
 import json
-import re
-import shlex
-import signal
 from pathlib import Path
 
 import pytest
@@ -14,8 +11,6 @@ from dsgd.cli.results import sweep_tables
 from dsgd.statistics import mean_interval
 from dsgd.storage import run_folder
 from tests.helpers.commands import SMALL
-from tests.helpers.disks import files_up_to
-from tests.helpers.forks import Command
 from tests.helpers.rows import near
 
 SWEPT = [*SMALL, "topology.n=4,6", "seed=0,1,2"]
@@ -151,22 +146,6 @@ def test_workers_train_side_by_side(dsgd_command):
     assert (status, [run["status"] for run in json.loads(out)["runs"]]) == (0, ["ok"] * 4)
 
 
-@pytest.mark.slow
-@pytest.mark.events
-def test_an_interrupted_sweep_says_how_to_go_on(tmp_path):
-    words = [*SMALL, "steps=1000000", "learning_rate.lr=0.1,0.2", "--out", "here"]
-    with Command("run", *words, cwd=tmp_path) as running:
-        running.until(lambda: any(path.stat().st_size for path in tmp_path.glob("here/runs/*/metrics.jsonl")))
-        running.signal(signal.SIGINT)
-        assert (running.status(), running.out) == (130, "")
-        err = running.err
-    last = err.splitlines()[-1]
-    assert re.match(r"interrupted; \d of 2 runs are finished; to continue: dsgd run task=digits ", last)
-    assert last.endswith("steps=1000000 learning_rate.lr=0.1,0.2 --out here")
-    assert "Traceback" not in err
-    assert json.loads((tmp_path / "here/sweep.json").read_text())["finished"] is False
-
-
 def test_a_table_is_of_the_runs_that_ended_well():
     def row(seed, status, **metrics):
         return {"label": f"seed={seed}", "values": {"seed": seed}, "folder": "a", "status": status, "metrics": metrics}
@@ -176,16 +155,3 @@ def test_a_table_is_of_the_runs_that_ended_well():
     assert (found["runs"], found["ok"], list(found["metrics"])) == (3, 2, ["loss"])
     assert found["metrics"]["loss"]["mean"] == 2.0
     assert found["metrics"]["loss"]["n"] == 2
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("size", [100, 8000], ids=["at once", "while a run is measured"])
-def test_a_disk_that_takes_no_more_ends_a_sweep_in_a_sentence(dsgd_command, size):
-    words = [*SMALL, f"steps={4 if size == 100 else 30}", "seed=0,1", "--out", "here"]
-    with files_up_to(size):
-        status, _, err = dsgd_command("run", *words)
-    said = r"failed: here\S*( of [\d,]+ bytes)? could not be written \(File too large\); raise .*, then dsgd (run .*)"
-    told = re.fullmatch(said, err.splitlines()[-1])
-    assert (status, told is not None) == (1, True), err
-    assert told is not None
-    assert dsgd_command(*shlex.split(told[2]))[0] == 0

@@ -29,7 +29,6 @@ def scoring(monkeypatch):
             ends = {key: {"diverged": 1.0} if score(key) is None else {ACCURACY: score(key)} for key in named}
             return Results({key: [{"step": 0, ACCURACY: 0.0}, {"step": 3} | end] for key, end in ends.items()})
 
-        monkeypatch.setattr("dsgd.cli.train.tune.train_runs", train)
         monkeypatch.setattr("dsgd.study.sweeps.tune.train_runs", train)
 
     return use
@@ -193,6 +192,7 @@ def test_resume_runs_no_file_that_only_the_tuning_names(dsgd_command):
     dsgd_command(*TUNE, "lr=0.1,0.2", "--widen=0")
     Path("theirs.py").write_text("open('ran', 'w').close()")
     (file,) = Path("out/tuning").rglob("request.json")
+    file.with_name("job.json").unlink()
     file.write_text(file.read_text().replace("model=linear", "--model theirs.py:net"))
     status, _, err = dsgd_command("resume", "out")
     assert (status, "if you trust that code" in err, Path("ran").exists()) == (2, True, False)

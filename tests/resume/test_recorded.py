@@ -122,6 +122,7 @@ def interrupt(command, *words):
 
 def forget_files_as_0_4_did():
     for file in Path("out").rglob("request.json"):
+        file.with_name("job.json").unlink()
         request = json.loads(file.read_text())
         for name in ("directory", "configs", "files", "plugins"):
             del request[name]

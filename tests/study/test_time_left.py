@@ -53,7 +53,7 @@ def time_left(monkeypatch, tmp_path):
 
         how = {"progress": Together(tell, count().__next__), "accepts_divergence": True}
         labels = {str(k): run for k, run in enumerate(runs)}
-        KeptRuns(tmp_path, SimpleNamespace(train=train), **how).train_missing(place(tmp_path, labels))
+        KeptRuns(tmp_path, backend=SimpleNamespace(train=train), **how).train_missing(place(tmp_path, labels))
         return [left for left, _ in told[1:]], [clock.now - then for _, then in told[1:]]
 
     return estimates

@@ -1,8 +1,7 @@
 """Arguments and help of `dsgd equivalence`."""
 
-from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -17,9 +16,9 @@ from dsgd.cli.options import (
     Plugin,
     Storage,
     Track,
-    config_and_overrides,
     local_path,
     overrides_of,
+    read_settings,
 )
 
 
@@ -84,11 +83,11 @@ def equivalence(
     topology=ring,exponential n=8,16. The folder gets a report, the figures as PDF and the table as LaTeX. The same
     command continues after an interruption.
     """
-    from dsgd.cli.train.equivalence import Asked, answer
+    from dsgd.cli.train.equivalence import answer, refuse_program
 
-    path, overrides = config_and_overrides(arguments, model, data, loss)
-    words = (*overrides, *overrides_of(device, insecure_cluster))
-    rate = "scaled" if rate == "linear" else rate  # as lr_scaling names it
-    asked = Asked(path, words, seeds, batches, rate, points, examples, orders, out, workers, borrow_preconditioner)
-    asked = replace(asked, track=tuple(track or ()), baseline=not no_baseline, storage=storage, lr_factors=lr_factors)
-    answer(asked, dry_run, as_json)
+    refuse_program(arguments or ())
+    settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
+    options: dict[str, Any] = {"seeds": seeds, "points": points, "examples": examples, "out": out, "batches": batches}
+    options |= {"rate": rate, "lr_factors": lr_factors, "orders": orders, "no_baseline": no_baseline}
+    options |= {"borrow_preconditioner": borrow_preconditioner, "track": track or []}
+    answer(settings, options, workers, storage, dry_run, as_json)

@@ -12,13 +12,13 @@ from dsgd.cli.options import (
     Model,
     Storage,
     Track,
+    as_options,
     folder_argument,
 )
 from dsgd.cli.plugins import load_code, load_plugins
 
 
 def resume(
-    context: typer.Context,
     run_dir: Annotated[
         Path, folder_argument("RUN_DIR", "Folder of a run, a sweep, a tuning, an equivalence or a study.")
     ],
@@ -53,13 +53,11 @@ def resume(
     Start from the newest complete checkpoint, with the settings that the folder has recorded. The results are the same
     as without the interruption.
     """
-    from dsgd.cli.train.checks import as_options
     from dsgd.cli.train.directory import in_original_directory
     from dsgd.cli.train.resume import finished, restore_runs, suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
     from dsgd.storage.integrity import damage_of
-    from dsgd.storage.launch import launching
     from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
 
@@ -85,11 +83,7 @@ def resume(
         elif strict or other_version:
             option = "--strict" if strict else "--other-version"
             raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
-        elif recorded := resume_all(folder, overrides, as_json, track or (), study=parts["study"]):
-            words, launch = recorded
-            with launching(launch):
-                status = context.find_root().command.main(words, "dsgd", standalone_mode=False)
-            if status:
-                raise typer.Exit(status)
+        else:
+            resume_all(folder, overrides, as_json, track or (), study=parts["study"])
     if any(damage_of(run, file) for run, file in damaged):  # more steps may have replaced a file
         raise typer.Exit(1)

@@ -16,8 +16,8 @@ from dsgd.cli.options import (
     Plugin,
     Storage,
     Track,
-    config_and_overrides,
     overrides_of,
+    read_settings,
 )
 from dsgd.cli.plugins import known_parts, warn_of_changes
 
@@ -77,22 +77,17 @@ def run(
     from dsgd.cli.train import dry_run as dry_runs
     from dsgd.cli.train import sweep
     from dsgd.cli.train.run import train
-    from dsgd.config import load
     from dsgd.study.run_store import is_sweep
 
-    path, overrides = config_and_overrides(arguments, model, data, loss)
-    words = [*overrides, *overrides_of(device, insecure_cluster)]
-    asked = sweep.Asked(
-        sweep.read_sweep(words), path, out, workers, tuple(track or ()), skip_unsupported, storage, not no_csv
-    )
-    if asked.sweep.swept or as_sweep or (out and is_sweep(out)):
-        with known_parts(path, "dsgd.sweep(runs, out='runs/sweep')", words):
-            (dry_runs.show_sweep if dry_run else sweep.conduct)(asked, as_json)
+    settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
+    if settings.sweep.swept or as_sweep or (out and is_sweep(out)):
+        flags = {"skip_unsupported": skip_unsupported, "no_csv": no_csv, "workers": workers, "track": track or []}
+        with known_parts(settings.file, "dsgd.sweep(runs, out='runs/sweep')", settings.words):
+            sweep.conduct(settings, flags, out, storage, dry_run, as_json)
         return
-    with known_parts(path, "dsgd.train(run)", words):
-        config = load(path, words)
-    if path:
-        warn_of_changes(path)
+    with known_parts(settings.file, "dsgd.train(run)", settings.words):
+        config = settings.config({})
+    warn_of_changes(settings.content)
     if dry_run:
         dry_runs.show_run(config, as_json)
     else:

@@ -1,12 +1,11 @@
 """Arguments and help of `dsgd study`."""
 
-import re
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from dsgd.cli import completion, output
+from dsgd.cli import completion
 from dsgd.cli.options import (
     Device,
     Insecure,
@@ -17,9 +16,6 @@ from dsgd.cli.options import (
     local_path,
     overrides_of,
 )
-from dsgd.recording.signals import terminable
-
-BACKEND = re.compile(r"backend[.=]")
 
 
 def study(
@@ -53,15 +49,7 @@ def study(
 
     Train the missing runs, test each claim over the seeds, and write a report.
     """
-    from dsgd.cli.info.doctor import warn_of_torch
-    from dsgd.cli.train.study import conducted
+    from dsgd.cli.train.study import conduct
 
-    warn_of_torch()
-    with terminable():
-        where = [word for word in words or [] if BACKEND.match(word)]
-        changes = [word for word in words or [] if word not in where]
-        where += overrides_of(device, insecure_cluster)
-        summary, folder = conducted(
-            name, changes, preset, seed, out, where, workers, checkpoint_every, track or (), storage
-        )
-    output.show(summary, output.of_study(summary, folder), as_json)
+    words = [*(words or ()), *overrides_of(device, insecure_cluster)]
+    conduct(name, words, preset, seed, out, workers, checkpoint_every, track or (), storage, as_json)

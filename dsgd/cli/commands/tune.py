@@ -1,6 +1,6 @@
 """Arguments and help of `dsgd tune`."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -15,8 +15,8 @@ from dsgd.cli.options import (
     Out,
     Plugin,
     Storage,
-    config_and_overrides,
     overrides_of,
+    read_settings,
 )
 from dsgd.cli.plugins import known_parts
 
@@ -70,22 +70,10 @@ def tune(
     dsgd tune task=digits algorithm=dsgd,gradient_tracking lr=0.1,0.2,0.4 seed=0,1 finds each algorithm's best learning
     rate, by the mean over seeds, and prints the commands that train with it. The test set is not used.
     """
-    from dsgd.cli.train.sweep import Asked, read_sweep
     from dsgd.cli.train.tune import conduct
 
-    path, overrides = config_and_overrides(arguments, model, data, loss)
-    words = [*overrides, *overrides_of(device, insecure_cluster)]
-    asked = Asked(read_sweep(words), path, out, workers, (), skip_unsupported, storage)
-    size = int(validation) if validation is not None and validation.is_integer() else validation
-    with known_parts(path, "dsgd.tune", words):
-        conduct(
-            asked,
-            search,
-            confirm_on,
-            as_json,
-            dry_run,
-            validation=size,
-            maximize=maximize,
-            minimize=minimize,
-            widen=widen,
-        )
+    settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
+    options: dict[str, Any] = {"skip_unsupported": skip_unsupported, "search": search, "validation": validation}
+    options |= {"maximize": maximize, "minimize": minimize, "widen": widen, "confirm_on": confirm_on}
+    with known_parts(settings.file, "dsgd.tune", settings.words):
+        conduct(settings, options, out, workers, storage, dry_run, as_json)

@@ -13,7 +13,7 @@ from dsgd.backends.ray_cluster import check_address
 from dsgd.cli import output
 from dsgd.cli.info.doctor import installed
 from dsgd.cli.plugins import with_code
-from dsgd.errors import ConfigError, bad_value
+from dsgd.errors import ConfigError, bad_value, problems_of
 from dsgd.selftest.checks import CHECKS, Line, examine
 from dsgd.selftest.user_models import UserCode
 from dsgd.storage.host import machine
@@ -29,15 +29,14 @@ def user_code(settings: Sequence[str], model: str | None, data: str | None, loss
     for word in settings:
         if re.match(r"\s*(steps|epochs|seconds|backend|device)\b", word):
             raise ConfigError(f"{word}: the checks choose length and backend, and CUDA_VISIBLE_DEVICES the GPUs")
-    overrides = with_code(None, settings, model, data, loss)
+    overrides = with_code({}, settings, model, data, loss)
     code = UserCode(carried(), overrides)
     try:
         rehearse(code.run())
     except ValueError as error:
-        problems = error.problems if isinstance(error, ConfigError) else [str(error)]
         has_data = any(word.startswith("task=") for word in overrides)
         hint = [] if has_data else ["without --data or task=, the checks use the 8 x 8 digits"]
-        raise ConfigError(*problems, *hint) from None
+        raise ConfigError(*problems_of(error), *hint) from None
     return code
 
 

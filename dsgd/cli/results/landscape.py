@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.cli import output
 from dsgd.cli.drawing import create_folder, write_drawing
+from dsgd.cli.options import as_options
 from dsgd.cli.plugins import load_code
 from dsgd.cli.results.load_run import finished_run
 from dsgd.cli.results.paper import check_inches, read_labels
 from dsgd.cli.results.probe import Lines
 from dsgd.cli.results.report import told_as
 from dsgd.config import ConfigError
-from dsgd.errors import InputError, KnobError
+from dsgd.errors import InputError
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity
 from dsgd.recording.stored.opening import read_twins
 from dsgd.reports import spectra
@@ -135,9 +136,8 @@ def _measure(
         finished = _finished_runs(asked, load)
         # A wrong label must not cost the measurement.
         _labels(asked, [MeasuredRun(run.label, {}, model_names("consensus", run.twins)) for run in finished])
-        runs = measure_runs(finished, metric, twins, progress)
-    except KnobError as error:
-        raise ConfigError(re.sub("^(kind|twins): ", r"--\1: ", str(error))) from None
+        with as_options("kind", "twins"):
+            runs = measure_runs(finished, metric, twins, progress)
     except (InputError, FileNotFoundError) as error:
         raise ConfigError(str(error)) from None
 

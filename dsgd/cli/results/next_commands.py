@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from pathlib import Path
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
+from dsgd.storage.files import json_in
+from dsgd.storage.run_folder import read_summary
+from dsgd.storage.run_index import Request, read_job
+from dsgd.study.discovery import study_files
+from dsgd.study.job_kinds import KINDS
 
-# The subcommand of each kind of folder.
 CODE_OPTIONS = ("--plugin", "--model", "--data", "--loss")
-BEGUN_BY = {"sweep": "run", "study": "study", "equivalence": "equivalence", "tuning": "tune"}
 
 
 def argument(path: Path) -> str:
@@ -20,25 +21,39 @@ def argument(path: Path) -> str:
     return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
 
 
-def stored_command(text: object, kind: str, folder: Path) -> str | None:
-    """Return a folder's command with each word quoted; None unless it is the dsgd command that makes such a folder."""
-    try:
-        words = shlex.split(text) if isinstance(text, str) else []
-    except ValueError:
-        return None
+def stored_command(folder: Path, kind: str, request: Request | None) -> list[str]:
+    """Return the words of a request's command; none unless it is the dsgd command that makes such a folder."""
+    job = request and read_job(folder / KINDS[kind].subfolder, request)
+    words = job.command if job else _parse_command(folder, kind, request)
+    if words[:2] != ["dsgd", KINDS[kind].command]:
+        return []
+    if kind == "study" and "--out" not in words:
+        words += ["--out", ""]
     # The folder may have been moved.
-    words = [str(folder) if before == "--out" else word for before, word in pairwise(["", *words])]
-    return shlex.join(words) if words[:2] == ["dsgd", BEGUN_BY[kind]] else None
+    return [str(folder) if before == "--out" else word for before, word in pairwise(["", *words])]
 
 
-def programs_in(commands: Sequence[str]) -> list[str]:
-    """Return the files that the commands would run as Python: plug-ins, models, data, and a study given by its path."""
-    files = []
-    for words in map(shlex.split, commands):
-        for before, word in pairwise(words):
-            option, _, value = word.partition("=")
-            if option in CODE_OPTIONS and value:
-                files.append(value)
-            elif before in CODE_OPTIONS or (words[1] == "study" and word.endswith(".py")):
-                files.append(word)
-    return list(dict.fromkeys(files))
+def _parse_command(folder: Path, kind: str, request: Request | None) -> list[str]:
+    """Split the command of a folder without job.json, which has it as a text in the request or in its mark."""
+    try:
+        is_in_request = KINDS[kind].shared and request and request.order
+        text = request.command if request and is_in_request else json_in(folder / f"{kind}.json").get("command")
+        if kind == "study" and not text:
+            text = read_summary(folder).get("command")
+        return shlex.split(text) if isinstance(text, str) else []
+    except (OSError, ValueError):
+        return []
+
+
+def programs_in(words: Sequence[str]) -> dict[str, str]:
+    """Return the files that a command would run as Python, each with the option that names it in `dsgd resume`."""
+    files = {}
+    for before, word in pairwise(words):
+        option, _, value = word.partition("=")
+        if option in CODE_OPTIONS and value:
+            files[value] = option
+        elif before in CODE_OPTIONS:
+            files[word] = before
+        elif words[1] == "study" and (word.endswith(".py") or (word in words[2:3] and word not in study_files())):
+            files[word] = "--study"
+    return files

@@ -10,7 +10,6 @@ import re
 import shlex
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -26,26 +25,34 @@ from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
-    CONFIG,
     METRICS,
     SUMMARY,
+    has_config,
     has_summary,
     read_config,
     read_history,
     read_summary,
     steps_of,
 )
-from dsgd.storage.run_index import INDEX, TUNING
+from dsgd.storage.run_index import INDEX, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.run_state import state_of, status_word
 from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
-from dsgd.study.run_store import RESULTS, is_only_tuned, is_sweep, is_tuning_run, read_requests, read_store
+from dsgd.study.job_kinds import KINDS
+from dsgd.study.run_store import (
+    RESULTS,
+    is_only_tuned,
+    is_sweep,
+    is_tuning_run,
+    job_kind,
+    listed_runs,
+    read_requests,
+    read_store,
+)
 from dsgd.study.runner import MARK as STUDY
-from dsgd.study.runner import command_of, how_begun
+from dsgd.study.runner import how_begun
 from dsgd.training.settings.problems import ConfigError, one_line
 
-MARKS = {"study": STUDY, "sweep": SWEEP, "equivalence": EQUIVALENCE, "run": CONFIG}
-OF_MANY = ("study", "sweep", "equivalence")  # the kinds that hold runs
 BREAKS = re.compile(r"[\n\r]")
 DEEPEST = 4  # levels below the listed folder
 WRITTEN = (SUMMARY, SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
@@ -54,8 +61,10 @@ Facts = dict[str, Any]
 
 
 def kind_of(folder: Path) -> str | None:
-    """Return "run", "sweep", "study" or "equivalence" for a folder that dsgd wrote, else None."""
-    return next((kind for kind, mark in MARKS.items() if (folder / mark).is_file()), None)
+    """Return "run" or the kind of job for a folder that dsgd wrote; None also for a sweep of a Python program."""
+    if has_config(folder):
+        return "run"
+    return None if is_program_sweep(folder) else job_kind(folder)
 
 
 def listed(root: Path) -> list[Facts]:
@@ -66,7 +75,7 @@ def listed(root: Path) -> list[Facts]:
     """
     if not root.is_dir():
         raise ConfigError(f"{root}: no such folder; expected one that holds runs (dsgd run writes into runs/)")
-    start = root / "runs" if kind_of(root) in OF_MANY else root
+    start = root / "runs" if kind_of(root) in KINDS else root
     busy = start != root and is_locked(root)
     now = time.time()  # one for all, or a pause between two folders would change their order
     of_whole = cache(_status)  # each unfinished run asks for the command of its sweep
@@ -74,7 +83,7 @@ def listed(root: Path) -> list[Facts]:
     # Only the store knows which runs were replaced, and which have no folder yet.
     by_path = {Path(one["folder"]): one for one in found}
     for whole in {root, *(path.parent.parent for path in by_path)}:
-        if kind_of(whole) in OF_MANY or is_program_sweep(whole):
+        if job_kind(whole):
             store = read_store(whole)
             for run in (run for run in store.runs if run.path in by_path):
                 by_path[run.path]["state"] = run.state
@@ -88,7 +97,7 @@ def listed(root: Path) -> list[Facts]:
 
 def _folders(folder: Path, depth: int) -> Iterator[Path]:
     """Yield the folders of runs, sweeps and studies, without those inside another one. Follow no links."""
-    if kind_of(folder) or (depth < DEEPEST and is_only_tuned(folder) and read_store(folder / TUNING).commands()):
+    if kind_of(folder) or (depth < DEEPEST and is_only_tuned(folder) and _commands(folder, "tuning")):
         yield folder
     elif depth:
         for inside in sorted(os.scandir(folder), key=lambda entry: entry.name):
@@ -115,16 +124,15 @@ def _status(
 
     Set `busy` if a process that trains its runs has locked a parent folder. `of_whole` returns that folder's facts.
     """
-    kind = kind_of(folder) or ("sweep" if is_program_sweep(folder) else "tuning" if is_only_tuned(folder) else None)
+    kind = kind_of(folder) or job_kind(folder) or ("tuning" if is_only_tuned(folder) else None)
     known = {"run": _of_run, "sweep": _of_sweep, "study": _of_study, "equivalence": _of_equivalence}
-    known["tuning"] = _of_tuning
     if kind is None:
         raise ConfigError(
             f"{folder}: got no run, sweep or study; expected the folder of one (dsgd runs lists those that are there)"
         )
     found: Facts = {"folder": str(folder), "kind": kind, "age_seconds": _age(folder, now or time.time())}
     try:
-        found |= known[kind](folder)
+        found |= known[kind](folder) if kind in known else _of_runs(folder / KINDS[kind].subfolder)
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         found |= {"status": "damaged", "error": str(error), "metrics": {}}
     if found["status"] == "unfinished" and (busy or is_running(folder)):
@@ -164,35 +172,31 @@ def _of_sweep(folder: Path) -> Facts:
     found: Facts = {"status": "ok" if summary["finished"] else "unfinished", "runs": len(summary["runs"])}
     left = [run for run in store.runs if run.state not in RESULTS]
     said = store.warnings + left_out(folder, left, len(store.runs))
-    return found | {"metrics": {}, "summary": summary, "next": store.commands()} | ({"warnings": said} if said else {})
+    return found | {"metrics": {}, "summary": summary} | ({"warnings": said} if said else {})
 
 
-def _of_tuning(folder: Path) -> Facts:
-    store = read_store(folder / TUNING)
-    states = [run.state for run in store.runs if not run.replaced]
+def _of_runs(folder: Path) -> Facts:
+    states = [run.state for run in read_store(folder).runs if not run.replaced]
     status = "running" if "running" in states else "ok" if {*states} <= {*RESULTS} else "unfinished"
-    return {"status": status, "runs": len(states), "metrics": {}, "next": store.commands()}
+    return {"status": status, "runs": len(states), "metrics": {}}
 
 
 def is_program_sweep(folder: Path) -> bool:
     """True for a folder of `dsgd.sweep`, which has no file of its own: an index, or runs that are named by digests."""
-    return not kind_of(folder) and is_sweep(folder)
+    return not (folder / SWEEP).is_file() and is_sweep(folder)
 
 
 def _is_digest(run: Path) -> bool:
     return re.fullmatch("[0-9a-f]{20}", run.name) is not None
 
 
-def call_for_all(folder: Path) -> str | None:
-    """Return the Python call that continues a sweep, a tuning or an equivalence that a program began."""
-    if is_only_tuned(folder):
-        return f"dsgd.tune(make, out={str(folder)!r})  # with the same other arguments"
-    if is_program_sweep(folder):
-        return f"dsgd.sweep(runs, out={str(folder)!r})"
-    with suppress(OSError, ValueError, KeyError, TypeError):
-        if kind_of(folder) == "equivalence" and json_in(folder / EQUIVALENCE)["command"] is None:
-            return f"dsgd.equivalence(run, out={str(folder)!r})  # with the same other arguments"
-    return None
+def _commands(folder: Path, kind: str) -> list[str]:
+    """Return the commands whose runs count, the latest last."""
+    store = folder / KINDS[kind].subfolder
+    counted = {id(run.request): run.request for run in listed_runs(store, read_requests(store)[0]) if not run.replaced}
+    newest = sorted(counted.values(), key=lambda request: -request.order)
+    commands = dict.fromkeys(shlex.join(stored_command(folder, kind, request)) for request in newest)
+    return [*filter(None, reversed(commands))]
 
 
 def _of_study(folder: Path) -> Facts:
@@ -218,34 +222,34 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
     if found["status"] == "running":
         return [], []
     if found["kind"] != "run":
-        if found["status"] == "unfinished" and found["kind"] != "study":
-            requests = read_requests(folder / TUNING if found["kind"] == "tuning" else folder)[0]
-            if requests and requests[-1].configs:  # the stored command would read a file that may have changed
-                return [f"dsgd resume {argument(folder)}{_plugins({'config': {'plugins': requests[-1].plugins}})}"], []
-        indexed = [one for text in found.get("next", ()) if (one := stored_command(text, found["kind"], folder))]
-        if indexed and (found["status"] == "ok" or found["kind"] == "tuning"):
-            return indexed, []
-        begun = command_of(folder) if found["kind"] == "study" else None
-        command = begun or stored_command(found.get("summary", {}).get("command"), found["kind"], folder)
-        if found["kind"] == "sweep" and found["status"] == "unfinished":
-            requests = read_requests(folder)[0]
-            needs_program = any(r.callbacks or any(program_parts(e.config) for e in r.entries) for r in requests)
-            # The last command continues only its own runs.
-            if any(r.order for r in requests) and not needs_program and (len(requests) > 1 or not command):
-                config = next((entry.config for entry in requests[-1].entries if entry.config), {})
-                command = f"dsgd resume {argument(folder)}{_plugins({'config': config})}"
-        call = None if command or (found["status"] == "ok" and found["kind"] != "tuning") else call_for_all(folder)
-        return [command] if command else [], [call] if call else []
+        return _next_for_job(folder, found["kind"], found["status"])
     if found["status"] == "ok":
         return _closer(folder, found)
     if found["status"] not in ("interrupted", "unfinished", "failed"):
         return [], []
-    if kind_of(whole := folder.parent.parent) in OF_MANY or (folder.parent.name == "runs" and _is_digest(folder)):
+    if kind_of(whole := folder.parent.parent) in KINDS or (folder.parent.name == "runs" and _is_digest(folder)):
         outer = of_whole(whole)
         return outer["next"], outer["next_in_python"]
     if program_parts(found["config"]):
         return [], [resume_call(folder)]
     return [f"dsgd resume {argument(folder)}{_plugins(found)}"], []
+
+
+def _next_for_job(folder: Path, kind: str, status: str) -> tuple[list[str], list[str]]:
+    if KINDS[kind].shared and status == "ok" and (commands := _commands(folder, kind)):
+        return commands, []
+    requests, _ = read_requests(folder / KINDS[kind].subfolder)
+    last = requests[-1] if requests else Request()
+    command = shlex.join(stored_command(folder, kind, last))
+    needs_program = any(one.callbacks or any(program_parts(e.config) for e in one.entries) for one in requests)
+    # The last command of a sweep continues only its own runs, and a configuration file may have changed.
+    is_partial = (kind == "sweep" and len(requests) > 1) or (not command and kind not in ("tuning", "study"))
+    if status == "unfinished" and (last.configs or (last.order and is_partial and not needs_program)):
+        config = next((entry.config for entry in last.entries if entry.config), {})
+        command = f"dsgd resume {argument(folder)}{_plugins({'config': config})}"
+    if command or kind == "study" or (status == "ok" and kind != "tuning"):
+        return [command] if command else [], []
+    return [], [KINDS[kind].call.format(str(folder))]
 
 
 def _closer(folder: Path, found: Facts) -> tuple[list[str], list[str]]:

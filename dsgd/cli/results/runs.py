@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -183,7 +184,7 @@ def _onward(found: Mapping[str, Any]) -> list[str]:
         head = "to get the best values from the stored runs"
     cautions = [
         f"{file} runs as a program with your rights: read it first, unless it is your own"
-        for file in programs_in(found["next"])
+        for file in {file: None for command in found["next"] for file in programs_in(shlex.split(command))}
     ]
     ways = {f"{head}:": found["next"], f"{head}, in the Python program that began it:": found["next_in_python"]}
     return ["\n".join(cautions), *("\n  ".join([title, *lines]) for title, lines in ways.items() if lines)]

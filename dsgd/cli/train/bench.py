@@ -9,6 +9,7 @@ from dsgd.backends.local import LocalBackend
 from dsgd.cli.output import say
 from dsgd.config import ConfigError
 from dsgd.config.checks import check_backend
+from dsgd.errors import Problem
 from dsgd.storage.bundled import shipped_package
 from dsgd.storage.host import environment
 
@@ -21,7 +22,7 @@ def benchmarked(*, full: bool, compare: bool, device: str, seconds: float, out: 
     try:
         check_backend(LocalBackend(device))
     except ValueError as error:
-        raise ConfigError(f"--{str(error).removeprefix('backend.')}") from None
+        raise ConfigError(f"--device: {Problem(error).reason}") from None
     if not seconds > 0:
         raise ConfigError(f"--seconds: got {seconds:g}; expected a number above 0")
     try:

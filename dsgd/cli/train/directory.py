@@ -6,19 +6,16 @@ Settings and the user's own code name their files relative to that directory. Th
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager, suppress
 from pathlib import Path
 
 from dsgd.cli.output import say
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, lacks_file
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_index import TUNING
 from dsgd.study.run_store import read_store
-
-NOT_FOUND = re.compile("no such file|is missing in", re.IGNORECASE)
 
 Code = list[tuple[str, str]]  # options with their values, such as ("model", "net.py:Net")
 
@@ -45,7 +42,7 @@ def in_original_directory(folder: Path, code: Code, overrides: Sequence[str]) ->
         try:
             yield folder, code
         except ConfigError as error:
-            if not (any(digests) and NOT_FOUND.search(str(error))):
+            if not (any(digests) and lacks_file(error)):
                 raise
             advice = f"{folder} was started in another directory; resume from the directory that has its files"
             raise ConfigError(*error.problems, advice) from error

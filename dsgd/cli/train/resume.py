@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
-from dsgd.config.plugins import ADD_OPTIONS
+from dsgd.config.plugins import Unloaded
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.resumed import in_unit_of, length_given
@@ -40,7 +40,8 @@ def suggesting_code(folder: Path, typed: Sequence[str]) -> Iterator[None]:
     except ConfigError as error:
         command = " ".join(["dsgd resume", argument(folder), *map(shlex.quote, typed)])
         remedy = f"{folder} needs Python files; if you trust that code, continue by: {command} "
-        raise ConfigError(*(problem.replace(ADD_OPTIONS, remedy) for problem in error.problems)) from error
+        lines = [remedy + line.meant if isinstance(line, Unloaded) and line.meant else line for line in error.problems]
+        raise ConfigError(*lines) from error
 
 
 def restore_runs(folder: Path) -> list[tuple[Path, Path]]:

@@ -5,20 +5,25 @@ from __future__ import annotations
 import json
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
-from dsgd.cli.results.next_commands import stored_command
-from dsgd.cli.results.run_status import call_for_all
+from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, stored_command
 from dsgd.cli.results.sweep_tables import summary_of
-from dsgd.cli.train.checks import as_options, check_machine
-from dsgd.cli.train.recorded_request import recorded_command, require_entry
+from dsgd.cli.train import equivalence, tune
+from dsgd.cli.train.jobs import execution_of, job_errors
+from dsgd.cli.train.old_jobs import ignored_overrides, old_job
 from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
-from dsgd.cli.train.sweep import ending_sweep, show_table, train_placed, trainer_for
+from dsgd.cli.train.study import show as show_study
+from dsgd.cli.train.sweep import show_table
 from dsgd.config import Config, ConfigError, load
+from dsgd.config.plugins import unloaded_code
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.recording.recorded import resume_command
@@ -26,17 +31,29 @@ from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.policy import require_files
 from dsgd.storage import host
 from dsgd.storage.later_settings import OF_SINGLE_RUNS
-from dsgd.storage.launch import Launch
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.run_folder import jsonable, unit_of
-from dsgd.storage.run_index import refuse_reserved
+from dsgd.storage.run_index import JOB, Request, read_job, refuse_reserved
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, RESULTS, StoredRun, is_sweep, read_store
-from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.placement import place
+from dsgd.study.discovery import find_study
+from dsgd.study.job_kinds import KINDS
+from dsgd.study.run_store import (
+    LENGTHS,
+    RESULTS,
+    StoredRun,
+    is_tuning_run,
+    job_kind,
+    read_requests,
+    read_store,
+)
+from dsgd.study.sweeps.jobs import check_job, execute, kept_runs
+from dsgd.study.sweeps.recorded_rounds import RecordedRounds, require_entry
+from dsgd.study.sweeps.sweep import SweepJob, Swept
+from dsgd.study.sweeps.trainer import Execution
+from dsgd.training.provenance.plugins import named
 
 
-@as_options()
+@job_errors()
 def resume_all(
     folder: Path,
     overrides: Sequence[str],
@@ -44,123 +61,172 @@ def resume_all(
     track: Sequence[str],
     only: str = "",
     study: str | None = None,
-) -> tuple[list[str], Launch] | None:
-    """Train the runs from the configurations in the folder's index, and print the table of a sweep.
+) -> None:
+    """Build the folder's job again and execute it. Of a job that only its program can build, train the recorded runs.
 
     With `only`, the name of a run's folder in a sweep, the other runs stay as they are. `study` is the file of the
     user's own study.
-
-    Returns:
-        The arguments and the state of the command that has to do this instead: it writes the report of an equivalence
-        or a study, and it alone knows the runs of a tuning or of a sweep of dsgd 0.3. None if all is done.
     """
-    began, sweep, longer = time.perf_counter(), is_sweep(folder), any(key_of(word) in LENGTHS for word in overrides)
-    refuse_other_settings(
-        overrides,
-        [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (sweep or key not in LENGTHS)],
-    )
-    resumed = folder / "runs" / only if only else folder
-    with ending_sweep(folder, shlex.join([*shlex.split(resume_command(resumed)), *overrides])):
-        refuse_busy(folder)
-        refuse_reserved(folder)
-        runs = read_store(folder).runs
-        if only:
-            runs = [run for run in runs if run.entry.name == only]
-        else:
-            runs = [run for run in runs if run.state not in ("replaced", "unsupported")]
-        indexed = any(run.entry.digest for run in runs)
-        if not (sweep and indexed) and (recorded := recorded_command(folder, study)):
-            words, launch = recorded
-            if longer:  # a sweep of dsgd 0.3 then asks for new runs
-                launch.check = None
-            options = [*(f"--track={name}" for name in track), *["--json"] * as_json]
-            return [*_overridden(words, overrides), *options], launch
-        if not indexed:
-            raise ConfigError(f"{folder}: got no list of its runs; {_repeat_call(folder)}")
+    began, kind = time.perf_counter(), job_kind(folder) or "tuning"
+    changeable = [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (kind == "sweep" or key not in LENGTHS)]
+    refuse_other_settings(overrides, changeable)
+    refuse_busy(folder)
+    refuse_reserved(folder)
+    resume = Resume(folder, kind, overrides, track, only)
+    requests, _ = read_requests(folder / KINDS[kind].subfolder)
+    # The index of a sweep has the runs of all its commands and calls.
+    is_indexed = kind == "sweep" and any(request.order for request in requests)
+    outcome = None if is_indexed else resume.continue_job(requests, study, as_json)
+    if outcome is not None and kind != "sweep":
+        return
+    outcomes = [outcome] if outcome else resume.continue_runs()
+    error = next((swept.error for swept in outcomes if swept.error), None)
+    if kind == "sweep":
+        trained = None if error else sum(swept.trained or 0 for swept in outcomes)
+        told: dict[str, Any] = {"command": resume_command(folder), "versions": host.versions(), "trained": trained}
+        told["seconds"] = time.perf_counter() - began
+        store = read_store(folder)
+        output.say(*(f"warning: {sentence}" for sentence in store.warnings))
+        show_table(folder, jsonable(summary_of(folder, store) | told), str(error or ""), as_json)
+    elif error:
+        raise error
+    else:
+        done = f"the runs of {folder} are finished; for the report, {resume.remedy(requests[-1])}"
+        output.show({"folder": str(folder), "note": done}, done, as_json)
 
-        requests: dict[int, list[StoredRun]] = {}
-        for run in sorted(runs, key=lambda run: run.request.order):
-            requests.setdefault(id(run.request), []).append(run)
-        wanted = [some for some in requests.values() if longer or track or any(r.state not in RESULTS for r in some)]
+
+@dataclass(frozen=True)
+class Resume:
+    """The arguments of `dsgd resume` for the folder of a kind of job."""
+
+    folder: Path
+    kind: str
+    overrides: Sequence[str]
+    track: Sequence[str]
+    only: str
+
+    @property
+    def is_longer(self) -> bool:
+        return any(key_of(word) in LENGTHS for word in self.overrides)
+
+    def continue_job(self, requests: Sequence[Request], study_file: str | None, as_json: bool) -> Any:
+        """Execute the job behind the last request, and return its outcome; None if only its program can."""
+        store, last = self.folder / KINDS[self.kind].subfolder, requests[-1] if requests else Request()
+        words = _with_named_code(stored_command(self.folder, self.kind, last), study_file)
+        words = _overridden(words, self.overrides)
+        remedy = f"train with the present files by: {shlex.join(words)}" if words else self.remedy(last)
+        if not requests:
+            raise ConfigError(f"{self.folder}: got no record of its runs; {remedy}")
+        require_files(Evidence(store, request=last), remedy)
+        job, options = None, last.options
+        if record := read_job(store, last):
+            try:
+                job = resolve_name(KINDS[self.kind].job).restore(record.description)
+            except (TypeError, LookupError, AttributeError) as error:
+                raise ConfigError(f"{last.place_in(store) / JOB}: got a damaged job ({error!r}); {remedy}") from error
+        elif words:
+            job, options = old_job(words, self.folder, last)
+        if job is None:
+            return None
+        source = ", ".join(last.configs) or next((word for word in words[2:3] if Path(word).is_file()), "its job")
+        # A tuning or a study requests its runs in several rounds, but an equivalence all at once.
+        rounds = [last] if self.kind == "equivalence" else requests
+        recorded = RecordedRounds(store, rounds, remedy, source, ignored_overrides(words, last))
+        # With more steps, a sweep of dsgd 0.3 asks for new runs.
+        outcome = execute(
+            job, self.folder, self._execution(options, words, last), recorded=None if self.is_longer else recorded
+        )
+        shows: dict[str, Callable[[Any], None]] = {
+            "sweep": lambda swept: None,
+            "tuning": partial(tune.show, job, self.folder, options.get("workers", 0), as_json),
+            "equivalence": partial(equivalence.show, as_json),
+            "study": partial(show_study, self.folder, as_json),
+        }
+        shows.get(self.kind, print)(outcome)
+        return outcome
+
+    def continue_runs(self) -> list[Swept]:
+        """Execute a sweep for each request that has runs to train, from the configurations in the index."""
+        by_request: dict[int, list[StoredRun]] = {}
+        for run in sorted(read_store(self.folder).runs, key=lambda run: run.request.order):
+            if run.entry.name == self.only if self.only else run.state not in ("replaced", "unsupported"):
+                by_request.setdefault(id(run.request), []).append(run)
+        if not any(runs[0].entry.digest for runs in by_request.values()):
+            raise ConfigError(f"{self.folder}: got no list of its runs; {self.remedy(Request())}")
         # All are checked before the first is trained.
-        for some in wanted:
-            # An edited plug-in is refused below, where its runs can name the edit.
-            require_files(Evidence(folder, request=some[0].request), _repeat_request(some[0]), has_plugins=False)
-        configs = [{run.entry.label: _config(run, overrides) for run in some} for some in wanted]
         jobs = []
-        for some, by_label in zip(wanted, configs, strict=True):
-            request, first = some[0].request, next(iter(by_label.values()))
-            check_machine(first)
-            keys = {run.entry.label: Key(**run.entry.key) for run in some}
-            prefixes = {run.entry.label: file_name_of(run.entry.key) for run in some} if request.command else None
-            command = _next_command(some[0], overrides, alone=bool(only))
-            own = {label: config.run for label, config in by_label.items()}
-            placed = place(folder, own, keys, prefixes, fixed=request.fixed, command=command, configs=request.configs)
-            trainer = trainer_for(
-                folder, first, request.options.get("workers", 0), track or request.options.get("track", ())
-            )
-            trainer.record(placed)  # after an interruption, all runs must have the new length
-            if only:
+        for runs in by_request.values():
+            if self.is_longer or self.track or any(run.state not in RESULTS for run in runs):
+                jobs.append(self._sweep_of(runs))
+        for index, (job, execution) in enumerate(jobs if self.overrides or self.track else ()):
+            check_job(job, execution)
+            placed = job.place(self.folder, execution.command)
+            # After an interruption, all runs must have the new length and backend.
+            kept_runs(job, self.folder, execution).record(placed)
+            jobs[index] = replace(job, request={**job.request, "order": placed.request.order}), execution
+            if self.only:
                 output.say(*(f"the longer run has its own folder: {path}" for path in placed.folders.values()))
-            jobs.append((trainer, placed))
         with reusing_workers():
-            outcomes = [train_placed(*job) for job in jobs]
+            return [execute(job, self.folder, execution) for job, execution in jobs]
 
-        error = next((error for _, error in outcomes if error), "")
-        if sweep:
-            trained = None if error else sum(count or 0 for count, _ in outcomes)
-            told: dict[str, Any] = {"command": resume_command(folder), "versions": host.versions(), "trained": trained}
-            told["seconds"] = time.perf_counter() - began
-            store = read_store(folder)
-            output.say(*(f"warning: {sentence}" for sentence in store.warnings))
-            show_table(folder, jsonable(summary_of(folder, store) | told), error, as_json)
-        elif error:
-            raise StudyError(error)
-        else:
-            done = f"the runs of {folder} are finished; for the report, {_repeat_call(folder)}"
-            output.show({"folder": str(folder), "note": done}, done, as_json)
-    return None
+    def _sweep_of(self, stored: Sequence[StoredRun]) -> tuple[SweepJob, Execution]:
+        first, request = stored[0], stored[0].request
+        remedy = self.remedy(request)
+        # An edited plug-in is refused below, where its runs can name the edit.
+        require_files(Evidence(self.folder, request=request), remedy, has_plugins=False)
+        runs = {run.entry.label: _config(run, self.overrides, remedy).run for run in stored}
+        keys = {run.entry.label: Key(**run.entry.key) for run in stored}
+        prefixes = {run.entry.label: file_name_of(run.entry.key) for run in stored} if request.command else None
+        words = stored_command(self.folder, "sweep", request)
+        if words and self.only:
+            chosen = {key: f"{key}={json.dumps(value)}" for key, value in first.entry.key.items()}
+            words = [chosen.get(key_of(word), word) if "=" in word else word for word in words]
+            words += [] if "--sweep" in words else ["--sweep"]
+            words += [] if "--out" in words else ["--out", str(self.folder)]
+        words = _overridden(words, self.overrides)
+        fields = {"fixed": request.fixed, "command": shlex.join(words) or request.command}
+        is_round = self.kind != "sweep" or is_tuning_run(first.path, first.entry.config)
+        job = SweepJob(runs, keys, {}, prefixes, fields, is_round=is_round)
+        return job, self._execution(request.options, words, request)
+
+    def _execution(self, options: Mapping[str, Any], words: Sequence[str], request: Request) -> Execution:
+        path = self.folder / "runs" / self.only if self.only else self.folder
+        fields = {"track": self.track or options.get("track", ()), "command": words, "configs": request.configs}
+        resumed_by = " ".join([resume_command(path), *map(shlex.quote, self.overrides)])
+        return execution_of(options, self.overrides, options.get("workers", 0), resumed_by=resumed_by, **fields)
+
+    def remedy(self, request: Request) -> str:
+        """Return the advice to repeat the command or the call that has made a request."""
+        if words := stored_command(self.folder, self.kind, request):
+            return f"repeat {shlex.join(words)}"
+        return f"repeat the call in Python: {KINDS[self.kind].call.format(str(self.folder))}"
+
+
+def _with_named_code(words: Sequence[str], study_file: str | None) -> list[str]:
+    """Replace a command's Python files by those of the same names that the user gives. A folder never runs code."""
+    given = {Path(value).name: value for value in filter(None, [*named()[1::2], study_file])}
+    programs = programs_in(words)
+    if any(Path(file).name not in given for file in programs):
+        raise unloaded_code(word for file, option in programs.items() for word in (option, file))
+    if study_file and "--study" in programs.values():
+        find_study(study_file)
+    replaced = []
+    for word in words:
+        option, _, value = word.partition("=")
+        replaced += [option, value] if option in CODE_OPTIONS and value else [word]
+    return [given[Path(word).name] if word in programs else word for word in replaced]
 
 
 def _overridden(words: Sequence[str], overrides: Sequence[str]) -> list[str]:
     """Append overrides to a stored command. As in a file, a new `backend=` discards the stored `backend.device=`."""
     replaced = tuple(f"{key_of(word)}." for word in overrides)
     kept = [word for word in words if not ("=" in word and word.startswith(replaced))]
-    return [*kept, *overrides]
+    return [*kept, *overrides] if words else []
 
 
-def _next_command(run: StoredRun, overrides: Sequence[str], alone: bool) -> str:
-    """Return the command that repeats a run's request, or that run alone, with overrides; empty for a Python call."""
-    try:
-        words = shlex.split(run.request.command)
-    except ValueError:  # anybody may have written it, and no reader shows such a command
-        return run.request.command
-    if not words:
-        return ""
-    if alone:
-        chosen = {key: f"{key}={json.dumps(value)}" for key, value in run.entry.key.items()}
-        words = [chosen.get(key_of(word), word) if "=" in word else word for word in words]
-        if "--sweep" not in words:
-            words.append("--sweep")
-        if "--out" not in words:
-            words += ["--out", str(run.path.parents[1])]
-    return shlex.join(_overridden(words, overrides))
-
-
-def _repeat_call(folder: Path) -> str:
-    call = call_for_all(folder)
-    return f"repeat the call in Python{f': {call}' if call else ''}"
-
-
-def _repeat_request(run: StoredRun) -> str:
-    command = stored_command(run.request.command, "sweep", run.path.parents[1])
-    return f"repeat {command}" if command else _repeat_call(run.path.parents[1])
-
-
-def _config(run: StoredRun, overrides: Sequence[str]) -> Config:
+def _config(run: StoredRun, overrides: Sequence[str], again: str) -> Config:
     """Return the configuration of a stored run. Raise ConfigError if it does not give the same run here."""
     entry, request = run.entry, run.request
-    again = _repeat_request(run)
     if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
     given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}

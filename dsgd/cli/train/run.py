@@ -12,10 +12,10 @@ from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
-from dsgd.cli.info.doctor import warn_of_gpu
-from dsgd.cli.train.checks import as_options, check_machine
+from dsgd.cli.info.doctor import warn_of_gpu, warn_of_torch
+from dsgd.cli.options import as_options
 from dsgd.cli.train.resume import config_of, finished
-from dsgd.config.checks import check_backend
+from dsgd.config.checks import check_backend, check_machine
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
@@ -46,7 +46,8 @@ def train(
     refuse_taken(out)
     check_trackers(track)
     config = on_all_gpus(config)
-    check_machine(config)
+    check_machine(config.run, config.backend)
+    warn_of_torch()
     warn_of_gpu(config.backend)
     with new_folder(out, config.name) as folder, mirrored(folder, storage, None):
         _tell(record(config, folder, Listeners(track)), folder, as_json)
@@ -80,7 +81,8 @@ def go_on(
 
         resume_all(sweep, overrides, as_json, track, only=folder.resolve().name)
         return
-    check_machine(config)
+    check_machine(config.run, config.backend)
+    warn_of_torch()
     warn_of_gpu(config.backend)
     _tell(resume(config, opened, Listeners(track), strict, other_version), folder, as_json)
 

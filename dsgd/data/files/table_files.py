@@ -23,7 +23,7 @@ import numpy as np
 from dsgd.data.columns import Array
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
-from dsgd.errors import InputError
+from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of
 from topologies.formats.texts import MARKS
@@ -152,7 +152,7 @@ def read_cells(
     if version(path) is not None and path.is_dir():
         raise InputError(f"{file}: got a folder; expected one CSV or parquet file: join its parts into one")
     if version(path) is None or not path.is_file():
-        raise InputError(f"{file}: no such file; expected a table")
+        raise InputError(MissingFile(f"{file}: no such file; expected a table"))
     if path.suffix.lower() in (".xlsx", ".xls", ".ods", ".zip", ".bz2", ".xz"):
         raise InputError(f"{file}: got a {path.suffix} file; expected CSV or parquet: save or unpack it as CSV")
     try:

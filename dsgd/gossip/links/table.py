@@ -17,6 +17,7 @@ import numpy as np
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.gossip.links.links import Moment
 from topologies.arguments import about, shown
+from topologies.formats.files import named
 from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_text
 from topologies.node_names import are_indices, names_of, positions
@@ -180,11 +181,9 @@ def _read(file: Path, graph: Schedule | None, legacy: bool) -> list[tuple[int, .
     if not file.is_file() or file.stat().st_size > MOST_BYTES:
         raise InputError(f"{file}: got no plain file of at most {MOST_BYTES >> 20} MiB; expected a CSV file")
     names = () if legacy else names_of(graph)
-    try:
+    with named(file):
         if not (rows := _parsed(file, names, legacy)):
             raise InputError(f"got no intervals; expected rows of {ROW}")
-    except InputError as error:
-        raise InputError(f"{file}{', ' if str(error).startswith('line ') else ': '}{error}") from None
     return rows
 
 

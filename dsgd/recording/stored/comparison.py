@@ -24,7 +24,7 @@ from dsgd.recording import identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.stored.evidence import Evidence, Pairs
 from dsgd.recording.stored.opening import OpenRun, keep_rules, rebuild_run
-from dsgd.recording.stored.user_code import OTHER_EXAMPLES, UserCode, split_arguments
+from dsgd.recording.stored.user_code import OtherExamples, UserCode, split_arguments
 from dsgd.storage.inputs import copy_of, given_names, renamed
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.manifest import file_digest
@@ -86,6 +86,7 @@ class Difference:
     then: Any = HASHED
     now: Any = HASHED
     advice: str = ""
+    lacks_file: bool = False
 
     def __str__(self) -> str:
         if self.phrase:
@@ -330,13 +331,13 @@ def changed_inputs(evidence: Evidence) -> Differences:
         copies = (copy_of(evidence.path / "runs" / entry.name, name) for entry in evidence.request.entries)
         if copy := next(filter(Path.is_file, copies), None):
             phrase += f", and the original is at {copy}"
-        yield Difference(Kind.INPUT_FILE, name, phrase)
+        yield Difference(Kind.INPUT_FILE, name, phrase, lacks_file=not Path(name).is_file())
 
 
 def _data(opened: OpenRun) -> Differences:
     evidence, run = opened.evidence, opened.run
     if opened.source == "load":  # which reads only the data that it is given
-        if opened.missing.get("task", "").startswith(OTHER_EXAMPLES):
+        if isinstance(opened.missing.get("task"), OtherExamples):
             advice = "the models open, but cannot be measured"
             yield Difference(Kind.DATA, "the data", "have other examples", advice=advice)
         return

@@ -9,7 +9,6 @@ The folder only supplies settings. It never decides which file runs.
 from __future__ import annotations
 
 import filecmp
-import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, suppress
@@ -24,21 +23,14 @@ from dsgd.data.representatives import source_of
 from dsgd.ensemble.ledger import Ledger
 from dsgd.ensemble.modules.outline import Outline
 from dsgd.ensemble.process_state import filtered_warnings
-from dsgd.errors import ConfigError, UserError
+from dsgd.errors import ConfigError, Problem, UserError, problems_of
 from dsgd.recording.checkpoints import Checkpoint
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import code_parts, fits_outputs
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.upgrades import from_0_2, from_0_4, networks
-from dsgd.recording.stored.user_code import (
-    LOST_FILE,
-    OTHER_EXAMPLES,
-    UserCode,
-    bind_code,
-    candidate_tasks,
-    has_examples,
-)
+from dsgd.recording.stored.user_code import OtherExamples, UserCode, bind_code, candidate_tasks, has_examples
 from dsgd.storage.input_hashes import check_inputs, input_copies
 from dsgd.storage.inputs import copy_of, given_names, placed, renamed
 from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, read_summary, steps_of
@@ -59,6 +51,10 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 OF_GRAPH = ("topology", "local_steps", "links", "seed")
+
+
+class LostTable(Problem):
+    """The file that a folder was trained on is gone, but its task is known."""
 
 
 @dataclass(frozen=True)
@@ -88,7 +84,7 @@ class OpenRun:
     @property
     def whole_run(self) -> Run | None:
         """Return the run if it has all stored settings, even if its data file is gone."""
-        return self.run if all(reason.startswith(LOST_FILE) for reason in self.missing.values()) else None
+        return self.run if all(isinstance(reason, LostTable) for reason in self.missing.values()) else None
 
 
 Reopened = OpenRun  # its name in pickled results
@@ -126,13 +122,13 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
     if code and "data" in code.objects:
         settings["task"] = _trained_task(evidence, candidate_tasks(code, config["task"]))
         if settings["task"] is None:
-            missing["task"] = f"{OTHER_EXAMPLES} than {path} was trained on"
+            missing["task"] = OtherExamples(f"data: got other examples than {path} was trained on")
     with filtered_warnings("ignore") if code else nullcontext():  # the training has shown them
         run = _known_part(path, settings, missing)
     if not missing.keys() & {"task", "loss"}:
         run = keep_rules(evidence, run, warns)
     if lost := _lost_tables(run):
-        missing["task"] = f"{LOST_FILE} {lost[0]}, on which {path} was trained"
+        missing["task"] = LostTable(f"data: got no file {lost[0]}, on which {path} was trained")
     return OpenRun(evidence, run, "load", missing, code)
 
 
@@ -209,7 +205,7 @@ def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]
             with filtered_warnings("ignore") if missing else nullcontext():
                 return Run(**known)
         except UserError as error:
-            problems = {re.split(r"[.:[ ]", line)[0]: line for line in str(error).splitlines()}
+            problems = {problem.setting: problem for problem in problems_of(error)}
             refused = problems.keys() & settings.keys() - missing.keys()
             if not refused:  # no setting alone is to blame, but the weights and the history must open
                 missing.update(dict.fromkeys(known, str(error)))

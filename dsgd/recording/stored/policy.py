@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from pathlib import Path
 
-from dsgd.errors import ConfigError, InputError, one_line
+from dsgd.errors import ConfigError, InputError, MissingFile, Problem, one_line
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import agree, algorithm_parts, numbers_of
 from dsgd.recording.stored.comparison import (
@@ -211,7 +211,8 @@ def _refusal(key: str, path: Path, differences: Sequence[Difference], remedy: st
     advice = f"undo that change, or {remedy}"
     if differences[0].advice and differences[0].kind not in STRICT:
         advice = differences[0].advice
-    return ConfigError(f"{key}: got {path}, which holds another run ({_listed(differences)}); {advice}")
+    kind = MissingFile if any(difference.lacks_file for difference in differences) else Problem
+    return ConfigError(kind(f"{key}: got {path}, which holds another run ({_listed(differences)}); {advice}"))
 
 
 def _warnings(path: Path, differences: Iterable[Difference]) -> list[str]:

@@ -13,7 +13,7 @@ from types import ModuleType
 from typing import Any
 
 from dsgd.data.adapters.custom import Own as OwnData
-from dsgd.errors import ConfigError, UserError
+from dsgd.errors import ConfigError, Problem, UserError
 from dsgd.introspection.signatures import signature
 from dsgd.models.own import BESIDE, own_model
 from dsgd.models.own import Own as OwnModel
@@ -25,7 +25,9 @@ from dsgd.training.settings.user_arguments import BoundModel
 from dsgd.training.settings.user_objects import is_data_function, object_name, task_of, with_user_objects
 from dsgd.training.task import TASKS, Task
 
-OTHER_EXAMPLES, LOST_FILE = "data: got other examples", "data: got no file"  # begin the reason for a missing task
+
+class OtherExamples(Problem):
+    """The given data are not those that a folder was trained on."""
 
 
 @dataclass(frozen=True)

@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
+from dsgd.config import load
+from dsgd.config.program_parts import program_parts
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.errors import ConfigError, KnobError
 from dsgd.models.own import Own
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
-from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
 from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
-from dsgd.storage.locks import locked
-from dsgd.storage.mirror import mirrored
 from dsgd.storage.run_state import state_of
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
@@ -41,8 +39,11 @@ from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of
 from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
+from dsgd.study.sweeps.jobs import Trainer, execute
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
-from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.study.sweeps.trainer import Execution, KeptRuns
+from dsgd.training.provenance import plugins
+from dsgd.training.provenance.own_parts import described
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run, twin_names
 from dsgd.training.settings.guessed_calls import corrects_calls
@@ -119,31 +120,52 @@ def equivalence(
         raise KnobError("lr_factors", f"got {lr_factors!r}; expected a list such as [0.5, 1, 2], or []")
     measured = {"points": points, "examples": examples, "orders": orders}
     twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline, "lr_factors": tuple(lr_factors)}
-    plans = plans_of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
+    job = EquivalenceJob.of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
     if (track or storage) and out is None:
         raise ConfigError(f"out: missing; {'track' if track else 'storage'} needs the folder of the runs")
-    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(out) as folder:
-        how: dict[str, Any] = {"keeping": Keeping(checkpoint_every), "track": track, "temporary": out is None}
-        with mirrored(Path(folder), storage, "equivalence"):
-            return conduct(plans, KeptRuns(Path(folder), named_backend(backend), workers, **how), progress=progress)
+    options: dict[str, Any] = {"workers": workers, "track": track, "shows_progress": progress, "storage": storage}
+    return execute(job, out, Execution(backend=named_backend(backend), keeping=Keeping(checkpoint_every), **options))
 
 
-def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: str | None = None) -> Found:
-    """Train the missing runs, and write the report unless the folder is temporary; `command` continues it."""
-    folder, kept = store.folder, not store.temporary
-    plans, placed = _prepared(plans, folder)
-    runs, folders, missing = placed.runs, placed.folders, _missing(placed)
-    if progress:
-        say(*_of_others(placed), _cost_line(plans, missing, store), *data_lines(runs.values()))
-    with locked(folder):
+@dataclass(frozen=True)
+class EquivalenceJob:
+    """The plan of each swept setting, and the `options` of `plans_of` that have made them."""
+
+    kind: ClassVar[str] = "equivalence"
+    plans: Plans
+    options: Mapping[str, Any]
+
+    @classmethod
+    def of(cls, runs: Run | Mapping[Key, Run], **options: Any) -> EquivalenceJob:
+        return cls(plans_of(runs, **options), options)
+
+    def samples(self) -> Iterable[Run]:
+        # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.
+        return [plan.first for plan in self.plans.values()]
+
+    def describe(self) -> dict[str, Any]:
+        runs = [[plain_settings(key), described(plan.run) | plugins.recorded()] for key, plan in self.plans.items()]
+        return {"runs": runs, "options": self.options}
+
+    @classmethod
+    def restore(cls, description: Mapping[str, Any]) -> EquivalenceJob | None:
+        if any(program_parts(config) for _, config in description["runs"]):
+            return None
+        runs = {Key(**_with_tuples(key)): load(config).run for key, config in description["runs"]}
+        return cls.of(runs, **_with_tuples(description["options"]))
+
+    def conduct(self, trainer: Trainer) -> Found:
+        """Train the missing runs, and write the report unless the folder is temporary."""
+        kept, folder = trainer.kept, trainer.kept.folder
+        plans, placed = _prepared(self.plans, folder)
+        if kept.shows_progress:
+            say(*_of_others(placed), _cost_line(plans, _missing(placed), kept), *data_lines(placed.runs.values()))
+        facts: dict[str, Any] = {"command": shlex.join(kept.command) or None, "finished": False}
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
-        write_atomically(folder / EQUIVALENCE, run_folder.to_json({"command": command, "finished": False}) + "\n")
-        for name in (*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX):
-            (folder / name).unlink(missing_ok=True)
-        with study_progress() if progress and missing else nullcontext(store.progress) as count:
-            replace(store, progress=count, accepts_divergence=True).train_missing(placed)
-        found = _found(plans, folders, folder if kept else None)
-        if kept:
+        trainer.mark(EQUIVALENCE, facts, outdated=(*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX))
+        trainer.train(placed)
+        found = _found(plans, placed.folders, None if kept.temporary else folder)
+        if not kept.temporary:
             assert found.curves is not None
             assert found.comparison is not None
             texts = (found.page(), found.markdown(), *map(standalone, (found.figure, found.curves, found.comparison)))
@@ -151,14 +173,15 @@ def conduct(plans: Plans, store: KeptRuns, *, progress: bool = True, command: st
                 write_atomically(folder / name, text)
             found.save_curves(folder / CURVES_PDF)
             found.save(folder / LATEX)
-            facts = {
-                "command": command,
-                "finished": True,
-                "runs": len(_own_folders(placed)),
-                "versions": host.versions(),
-            }
+            facts |= {"finished": True, "runs": len(_own_folders(placed)), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
-    return found
+        return found
+
+
+def _with_tuples(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _with_tuples(item) for name, item in value.items()}
+    return tuple(map(_with_tuples, value)) if isinstance(value, list) else value
 
 
 def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> str:
@@ -173,8 +196,9 @@ def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> str:
 
 def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:
     """Return the cost of the runs that the folder lacks, and write nothing."""
+    refuse_foreign(folder, EquivalenceJob.kind)
     if not folder.exists():  # naming the runs' folders would take gradients of each seed's model
-        _check_start(plans, folder)
+        _check_start(plans)
         runs: list[Run] = []
         for _, key, run in _requested(plans):
             if RIVAL not in dict(key.settings) or run not in runs:  # settings may share their rivals
@@ -194,9 +218,8 @@ def _own_folders(placed: Placed) -> list[Path]:
     return [placed.folders[entry.label] for entry in placed.request.entries if not is_rival(entry)]
 
 
-def _check_start(plans: Plans, folder: Path) -> None:
-    """Raise ValueError if a run cannot start, or the folder holds something else."""
-    refuse_foreign(folder, EQUIVALENCE, "an earlier dsgd equivalence")
+def _check_start(plans: Plans) -> None:
+    """Raise ValueError if a run cannot start."""
     for key, plan in plans.items():
         for total, seeded in plan.runs.items():
             with naming(key):
@@ -211,16 +234,16 @@ def _check_start(plans: Plans, folder: Path) -> None:
 
 
 def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
-    """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start, or go there."""
-    _check_start(plans, folder)
-    plans, *others = candidate_plans(plans, folder)
-    placed = _placed(plans, folder)
-    if not any(map(Path.exists, _own_folders(placed))):
-        for other in others:  # so that no finished run is trained again
-            stored = _placed(other, folder)
-            if any(map(Path.exists, stored.folders.values())):
-                return other, stored
-    return plans, placed
+    """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start."""
+    _check_start(plans)
+    candidates = []
+    for candidate in candidate_plans(plans, folder):  # so that no begun run is trained again
+        placed = _placed(candidate, folder)
+        requested = {entry.name for request in placed.earlier for entry in request.entries}
+        if any(path.exists() or path.name in requested for path in _own_folders(placed)):
+            return candidate, placed
+        candidates.append((candidate, placed))
+    return candidates[0]
 
 
 def _requested(plans: Plans) -> Iterator[tuple[str, Key, Run]]:

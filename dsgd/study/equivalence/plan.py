@@ -255,7 +255,7 @@ def naming(key: Key) -> Iterator[None]:
     except KnobError as error:
         if not key.settings:
             raise
-        raise KnobError(error.knob, f"{str(error).removeprefix(f'{error.knob}: ')} (at {key})") from error
+        raise KnobError(error.knob, f"{error.sentence} (at {key})") from error
 
 
 def halfway(steps: Sequence[int]) -> int:

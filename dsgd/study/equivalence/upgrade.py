@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.errors import KnobError
-from dsgd.storage.launch import current_launch
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence import comparison
 from dsgd.study.equivalence.findings import FAIR_TWIN, MOST, SOME, Arm, History, change_of, value_of
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.run_store import read_requests
+from dsgd.study.run_store import holds_runs
 from dsgd.training.provenance import fingerprint
 from dsgd.training.run import Run
 
@@ -36,7 +35,7 @@ def default_folder(name: str, run: Run) -> Path:
 
 def candidate_plans(plans: Mapping[Key, Plan], folder: Path) -> list[Mapping[Key, Plan]]:
     """Return the plans whose runs a folder may hold, newest first: 0.5 had no rivals, 0.4 no curves, 0.3 no sweeps."""
-    if not (folder / "runs").is_dir():
+    if not holds_runs(folder):
         return [plans]
     of_0_5 = {key: replace(plan, final_models=False, lr_factors=()) for key, plan in plans.items()}
     releases = [plans, of_0_5]
@@ -47,14 +46,6 @@ def candidate_plans(plans: Mapping[Key, Plan], folder: Path) -> list[Mapping[Key
         releases.append(of_0_4)
         if Key() in plans:
             releases.append({Key(): replace(of_0_4[Key()], baseline=False, extended=False)})
-
-    # `dsgd resume` holds this command to the last request, and places no other runs.
-    requests, _ = read_requests(folder)
-    if current_launch().check is not None and requests:
-        metrics = [metric for entry in requests[-1].entries for metric in entry.config.get("metrics", ())]
-        for parameter in ("each_example", "only_sample"):  # of the metric accuracy, which 0.5 and 0.4 lacked
-            if len(releases) > 1 and not any(isinstance(one, dict) and one.get(parameter) for one in metrics):
-                del releases[0]
     return releases
 
 

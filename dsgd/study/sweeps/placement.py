@@ -17,7 +17,7 @@ from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.stored.opening import with_shared_rules
 from dsgd.recording.stored.policy import distinct_folders, is_reusable
 from dsgd.recording.trackers import IDS
-from dsgd.storage.launch import current_launch, directory_digest
+from dsgd.storage.launch import directory_digest
 from dsgd.storage.locks import LOCK
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.mirror import mirror_of
@@ -80,7 +80,6 @@ def place(
 
     Raises:
         FileNotFoundError: A run's data are missing.
-        ConfigError: A resumed command requests other runs than its folder has recorded.
     """
     earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
     runs, has_old_runs = with_shared_rules(folder, runs, [*_latest(earlier)])
@@ -100,19 +99,14 @@ def place(
         settings = plain_settings(keys[label]) if keys else {}
         _, digest, code_digest = names[label]
         entries.append(Entry(folders[label].name, label, settings, digest, config, code_digest=code_digest))
-    launch = current_launch()
     inputs = sorted({file for run in runs.values() for file in run.inputs()})
-    request.setdefault("configs", launch.configs)
     request.update(
-        order=last_order + 1,
+        order=request.get("order") or last_order + 1,
         directory=directory_digest(),
         files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
     )
-    placed = Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
-    if launch.check:
-        placed = launch.check(placed)
-    return placed
+    return Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
 
 
 def digest_of(run: Run) -> str:

@@ -2,32 +2,33 @@
 
 from __future__ import annotations
 
+import shlex
 import warnings
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from inspect import isfunction
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from dsgd.diagnosis import count_symptoms
 from dsgd.recording.checkpointing import Keeping
-from dsgd.recording.display.advice import say_workload
 from dsgd.recording.display.console import say
-from dsgd.recording.display.progress import study_progress
 from dsgd.recording.train_run import named_backend
-from dsgd.storage.locks import refuse_busy
-from dsgd.storage.mirror import mirrored
+from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.arms import rate_in, scaled_rates
 from dsgd.study.analysis.results import Key, Results
-from dsgd.study.run_store import read_contents
+from dsgd.study.run_store import SWEEP, read_contents
 from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.placement import place
-from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.study.sweeps.jobs import Trainer, execute
+from dsgd.study.sweeps.placement import Placed, place
+from dsgd.study.sweeps.trainer import Execution
+from dsgd.study.sweeps.upgrade import index_old_runs
 from dsgd.training.engine.observers import as_observers
+from dsgd.training.engine.workload import workloads
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
 from dsgd.training.settings.guessed_calls import corrects_calls
+from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.same_graphs import same_graphs_lines
 
@@ -87,48 +88,114 @@ def sweep(
         from dsgd.study.sweeps.settings_grid import runs_of  # it imports YAML
 
         named = runs_of(named)
-    keys = {str(key): key for key in named}
+    job = SweepJob.of(named, keyed=isinstance(runs, Mapping), accepts_divergence=accepts_divergence)
     shared = () if callable(observers) else as_observers(observers)
-    how: dict[str, Any] = {
-        "keeping": Keeping(checkpoint_every, checkpoint_minutes=checkpoint_minutes, final_state_mb=final_state_mb),
-        "observers": lambda label: observers(keys[label]) if callable(observers) else shared,
-    }
-    kept = KeptRuns(
-        Path(out), named_backend(backend), workers, track=track, accepts_divergence=accepts_divergence, **how
+    execution = Execution(
+        backend=named_backend(backend),
+        workers=workers,
+        keeping=Keeping(checkpoint_every, checkpoint_minutes=checkpoint_minutes, final_state_mb=final_state_mb),
+        observers=lambda label: observers(job.keys[label]) if callable(observers) else shared,
+        track=track,
+        shows_progress=progress,
+        storage=storage,
     )
-    try:
-        with mirrored(kept.folder, storage, "sweep"):
-            results = train_runs(named, kept, progress, keyed=isinstance(runs, Mapping))
-    except StudyError as error:
-        if error.diverged:
-            error.args = (f"{error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)
-        raise
+    swept = execute(job, out, execution)
+    if swept.error and swept.error.diverged:
+        swept.error.args = (f"{swept.error}. With accepts_divergence=True, dsgd.sweep returns the other runs",)
+    results = job.results(swept)
     for sentence in count_symptoms(results._symptoms().values()):
         warnings.warn(sentence, stacklevel=3)
     return results
 
 
-def train_runs(
-    named: Mapping[Key, Run], kept: KeptRuns, progress: bool, keyed: bool = True, command: str = ""
-) -> Results:
-    """Train the runs that a folder lacks, as `sweep` does. Keys that only number a list are not `keyed`."""
-    keys = {str(key): key for key in named}
-    skipped = {key: str(run) for key, run in named.items() if isinstance(run, Exception)}
-    named = {key: run for key, run in named.items() if key not in skipped}
-    labels = {str(key): run for key, run in named.items()}
-    _warn_of_late_binding(labels)
-    say(*(f"skipped {key}: {reason}" for key, reason in skipped.items()), *same_graphs_lines(labels.values()))
-    say_workload(labels.values())
-    say(*few_points_lines(labels.values()))
-    refuse_busy(kept.folder)
-    placed = place(kept.folder, labels, keys if keyed else None, command=command)
-    placed = placed.with_unsupported({str(key): reason for key, reason in skipped.items()}, keys)
-    with study_progress() if progress else nullcontext(kept.progress) as count:
-        replace(kept, progress=count).train_missing(placed)
-    recorded = {key: (placed.folders[str(key)], run) for key, run in _with_rates(named).items()}
-    return Results(
-        {key: read_contents(path).rows for key, (path, _) in recorded.items()}, recorded, unsupported=skipped
-    )
+class Swept(NamedTuple):
+    """The folders of a sweep's runs by label, and the number that were trained or the error of those that failed."""
+
+    folders: Mapping[str, Path]
+    trained: int | None
+    error: StudyError | None = None
+
+
+@dataclass(frozen=True)
+class SweepJob:
+    """One round of runs. Its request describes it in full, so a resume builds it from the folder's index.
+
+    Args:
+        runs: The runs by their labels.
+        keys: The key of each label. Keys that only number a list are not `keyed`, and are not recorded.
+        unsupported: The reasons why combinations are skipped, by label.
+        prefixes: The readable beginning of each new folder's name.
+        request: Further fields of the `Request`.
+        is_round: The runs are a round of another job, whose record stays.
+    """
+
+    kind: ClassVar[str] = "sweep"
+    runs: Mapping[str, Run]
+    keys: Mapping[str, Key]
+    unsupported: Mapping[str, str] = field(default_factory=dict)
+    prefixes: Mapping[str, str] | None = None
+    request: Mapping[str, Any] = field(default_factory=dict)
+    keyed: bool = True
+    accepts_divergence: bool = True
+    is_round: bool = False
+
+    @classmethod
+    def of(cls, named: Mapping[Key, Run], **fields: Any) -> SweepJob:
+        """Return the job for the runs of `dsgd.grid`, in which an exception stands for a skipped combination."""
+        skipped = {str(key): str(run) for key, run in named.items() if isinstance(run, Exception)}
+        runs = {str(key): run for key, run in named.items() if str(key) not in skipped}
+        _warn_of_late_binding(runs)
+        say(*(f"skipped {label}: {reason}" for label, reason in skipped.items()))
+        return cls(runs, {str(key): key for key in named}, skipped, **fields)
+
+    def samples(self) -> Iterable[Run]:
+        return {repr(replace(run, seed=0)): run for run in self.runs.values()}.values()
+
+    def place(self, folder: Path, command: Sequence[str] = ()) -> Placed:
+        """Return the runs with their folders. This writes nothing."""
+        request = {"command": shlex.join(command), **self.request}
+        placed = place(folder, self.runs, self.keys if self.keyed else None, self.prefixes, **request)
+        return placed.with_unsupported(self.unsupported, self.keys)
+
+    def remarks(self) -> list[str]:
+        """Return what the user should know before the runs train."""
+        runs = self.runs.values()
+        return [*same_graphs_lines(runs), *workloads(runs), *few_points_lines(runs)]
+
+    def conduct(self, trainer: Trainer) -> Swept:
+        say(*data_lines(self.runs.values() if self.prefixes else ()), *self.remarks())
+        folder = trainer.kept.folder
+        placed = self.place(folder, trainer.kept.command)
+        if self.prefixes and not trainer.kept.resumed_by:  # only the command's sweep has a table in a file
+            (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know it for a sweep's
+            index_old_runs(folder, placed.earlier)  # before the file below is replaced
+            trainer.mark(SWEEP, {"command": placed.request.command, "finished": False})
+        try:
+            return Swept(placed.folders, trainer.train(placed, self.accepts_divergence))
+        except StudyError as error:
+            return Swept(placed.folders, None, error)
+
+    def results(self, swept: Swept) -> Results:
+        """Return the measurements of the runs. Raise StudyError if some have failed."""
+        if swept.error:
+            raise swept.error
+        runs = _with_rates({self.keys[label]: run for label, run in self.runs.items()})
+        recorded = {key: (swept.folders[str(key)], run) for key, run in runs.items()}
+        histories = {key: read_contents(path).rows for key, (path, _) in recorded.items()}
+        return Results(histories, recorded, unsupported={self.keys[one]: why for one, why in self.unsupported.items()})
+
+    def describe(self) -> dict[str, Any] | None:
+        return None if self.is_round else {}
+
+    @classmethod
+    def restore(cls, description: Mapping[str, Any]) -> None:
+        return None
+
+
+def train_runs(named: Mapping[Key, Run], trainer: Trainer) -> Results:
+    """Train one round of any job, and return its measurements. A diverged run is no error."""
+    job = SweepJob.of(named)
+    return job.results(job.conduct(trainer))
 
 
 def _with_rates(runs: Mapping[Key, Run]) -> Mapping[Key, Run]:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,12 +33,11 @@ from dsgd.recording.recorded import Listeners
 from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.stored.policy import warn_of_reuse
-from dsgd.recording.tracking import check_trackers, track_afterwards
-from dsgd.storage.launch import current_launch
+from dsgd.recording.tracking import track_afterwards
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import CONFIG, describe_error, has_summary, name_like
-from dsgd.storage.run_index import live_requests, names_in
+from dsgd.storage.run_folder import describe_error, has_summary, name_like
+from dsgd.storage.run_index import JobRecord, live_requests, names_in
 from dsgd.study.run_store import RESULTS, Contents, is_rival, is_tuning_run, read_contents, replacements
 from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
 from dsgd.study.sweeps.catalog import add_to_catalog
@@ -56,12 +54,11 @@ MOST_TRACKED = 16  # runs of a stack; each has threads and open files at its exp
 BY_TIME = Keeping(checkpoint_every=0)
 
 
-@dataclass(frozen=True)
-class KeptRuns:
-    """A folder of many runs, with the backend and the processes that train the missing ones.
+@dataclass(frozen=True, kw_only=True)
+class Execution:
+    """The options of a job that change no result.
 
     Args:
-        folder: The folder.
         backend: Trains the runs.
         workers: The most processes that train at the same time.
         runs_a_worker: The fewest missing runs for which a process is started.
@@ -69,11 +66,14 @@ class KeptRuns:
         observers: Returns the callbacks of the run with a label. They are called in this process.
         track: The names of experiment loggers.
         progress: Is called when a run ends; a `Together` also while the runs train.
-        accepts_divergence: A diverged run is no error.
-        temporary: The folder is removed afterwards, so a signal need not wait for checkpoints.
+        shows_progress: Show the progress on stderr instead.
+        storage: The address of the folder's copy.
+        is_command: The `dsgd` command runs the job, and no user's program.
+        command: The words of the command that repeats the job, if one can.
+        configs: The contents of that command's configuration file, by its name.
+        resumed_by: The `dsgd resume` that runs the job, if one does.
     """
 
-    folder: Path
     backend: Backend
     workers: int = 1
     runs_a_worker: int = RUNS_A_WORKER
@@ -81,13 +81,22 @@ class KeptRuns:
     observers: Callable[[str], Sequence[Observer]] = lambda label: ()
     track: Sequence[str] = ()
     progress: Progress = lambda done, total, label, left: None
+    shows_progress: bool = False
+    storage: str | Path | None = None
+    is_command: bool = False
+    command: Sequence[str] = ()
+    configs: dict[str, Any] = field(default_factory=dict)
+    resumed_by: str = ""
+
+
+@dataclass(frozen=True)
+class KeptRuns(Execution):
+    """A folder of many runs, which trains the missing ones. In a `temporary` one, a signal waits for no checkpoint."""
+
+    folder: Path
+    job: JobRecord | None = None
     accepts_divergence: bool = False
     temporary: bool = False
-
-    def __post_init__(self) -> None:
-        check_trackers(self.track)
-        if check_system := declared(BackendTraits, self.backend).check_system:
-            check_system()
 
     def train_missing(self, placed: Placed) -> int:
         """Record the request, train the runs that have no result yet, and return their number.
@@ -119,14 +128,14 @@ class KeptRuns:
             if found.state == "damaged" and path == folders[label]:
                 if found.may_be_intact:
                     raise ConfigError(found.reason)
-                damaged[label] = found.reason
+                damaged[label] = found
             if found.reason == BY_CALLBACK:
                 if not stop_hooks(observers[label]):
                     return False
                 stopped.append(label)
             return found.state in RESULTS and not other_data(found, label)
 
-        damaged, stopped = dict[str, str](), list[str]()
+        damaged, stopped = dict[str, Contents](), list[str]()
         configs = {entry.label: entry.config for entry in placed.request.entries}
         missing = {label: path for label, path in folders.items() if not is_done(path, label)}
         with self._reserved(placed, [*missing.values()], callbacks=any(map(stop_hooks, observers.values()))):
@@ -136,9 +145,9 @@ class KeptRuns:
             plain = {label: run for label, run in runs.items() if not stop_hooks(observers[label])}
             copied = Sources(plain, folders, placed.key, is_done).of(missing)
             trained = {label: observers[label] for label in missing if label not in copied}
-            for label, reason in damaged.items():
-                say(f"warning: {reason}; {label} is trained again")
-                if str(folders[label] / CONFIG) in reason:  # a resume would keep that file
+            for label, found in damaged.items():
+                say(f"warning: {found.reason}; {label} is trained again")
+                if found.is_config_damaged:  # a resume would keep that file
                     shutil.rmtree(folders[label])
             if stopped:
                 say(
@@ -179,7 +188,7 @@ class KeptRuns:
         """Write the request as the folder's latest, with the options that `dsgd resume` needs."""
         options = beside_run(self.backend, self.keeping) | {"track": [*self.track]}
         options["workers"] = int(self.workers) if self.runs_a_worker == 1 or self.workers == 1 else 0
-        replace(placed.request, options=options).write(self.folder)
+        replace(placed.request, options=options, configs=self.configs).write(self.folder, self.job)
         if not placed.has_old_runs:  # every later job must see this request, to take the same behaviours
             add_to_catalog(self.folder, placed.request)
 
@@ -206,7 +215,6 @@ class KeptRuns:
             refuse_overlap()
             index_old_runs(self.folder, placed.earlier)
             self.record(replace(placed, request=request))
-            current_launch().recorded = True
             refuse_overlap()
             gone = {*replacements(self.folder, [*placed.earlier, request])}
             if gone:
@@ -251,7 +259,7 @@ class KeptRuns:
             meter = ObserverTraits(partial(stepped, label), partial(measured, label), event=partial(event, label))
             observers = (*missing[label], meter)
             return Listeners(
-                self.track, observers, progress=False, in_python=not _is_command(), names=self._names(label)
+                self.track, observers, progress=False, in_python=not self.is_command, names=self._names(label)
             )
 
         def ended(outcomes: Mapping[str, tuple[int, BaseException | None]]) -> None:
@@ -319,7 +327,7 @@ class KeptRuns:
         assert error is not None
         device = declared(BackendTraits, self.backend).device
         # A worker imports the user's script again, which a script that has asked for no workers may not expect.
-        if (self.workers > 1 or _is_command()) and not holds_much_gpu_memory(device):
+        if (self.workers > 1 or self.is_command) and not holds_much_gpu_memory(device):
             if is_assertion(error):
                 attempt.give_up(error)
             else:
@@ -357,11 +365,6 @@ class KeptRuns:
 def _has_failed(stack: RecordedStack) -> bool:
     unfinished = (member.path for member in stack.members if member.listeners and member.path.exists())
     return any(read_contents(path).state == "failed" for path in unfinished)
-
-
-def _is_command() -> bool:
-    """Return True if this process runs the `dsgd` command."""
-    return "dsgd.cli.entry" in sys.modules
 
 
 def default_workers(backend: Backend) -> int:

@@ -5,15 +5,14 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from numbers import Integral, Real
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
-from dsgd.backends.session import reusing_workers
+from dsgd.config.typed_settings import TypedSettings
 from dsgd.data import DataSource, HeldOut, IndexLists
 from dsgd.data.derived.held_out import HeldOutRows, HeldOutSplit
 from dsgd.data.files.table_examples import Rows
@@ -21,14 +20,13 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
-from dsgd.storage.mirror import mirrored
-from dsgd.storage.run_index import TUNING
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
+from dsgd.study.sweeps.jobs import Trainer, execute
 from dsgd.study.sweeps.placement import digest_of
 from dsgd.study.sweeps.sweep import train_runs
-from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.training.run import Run
 from dsgd.training.settings.guessed_calls import corrects_calls
@@ -39,6 +37,8 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
+
+Scored = tuple[dict[Key, Choice], Criterion, Results]
 
 
 class Tuned(Mapping[Key, Run]):
@@ -163,15 +163,15 @@ def tune(
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
         raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
-    trials = Trials(make, others, validation, maximize, minimize, widen, search)
-    with TemporaryDirectory(prefix="dsgd-") if out is None else nullcontext(Path(out) / TUNING) as folder:
-        how: dict[str, Any] = {"keeping": Keeping(checkpoint_every, final_state_mb=0), "temporary": out is None}
-        kept = KeptRuns(Path(folder), named_backend(backend), workers, accepts_divergence=True, **how)
-        with mirrored(Path(out or folder), storage, "sweep"), reusing_workers():
-            train = partial(train_runs, kept=kept, progress=progress)
-            choices, criterion, found = trials.choose(dict.fromkeys(arms, tried), confirm_on or {}, train)
-    trials.check(choices)
-    for sentence in trials.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
+    job = TuningJob(
+        make, dict.fromkeys(arms, tried), others, confirm_on or {}, validation, maximize, minimize, widen, search
+    )
+    options: dict[str, Any] = {"workers": workers, "shows_progress": progress, "storage": storage}
+    choices, criterion, found = execute(
+        job, out, Execution(backend=named_backend(backend), keeping=Keeping(checkpoint_every), **options)
+    )
+    job.check(choices)
+    for sentence in job.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
         warnings.warn(sentence, stacklevel=3)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
     best = {key: one | {search: choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
@@ -181,16 +181,20 @@ def tune(
 
 
 @dataclass(frozen=True)
-class Trials:
-    """The user's runs as they are trained for tuning; scores are means over the values of the `others`."""
+class TuningJob:
+    """The values that each arm tries first, in `grids`. Scores are means over the values of the `others`."""
 
+    kind: ClassVar[str] = "tuning"
     make: Callable[..., Run]
+    grids: Mapping[Key, Sequence[float]]
     others: Mapping[str, Sequence[Any]]
+    confirm_on: Mapping[str, Sequence[Any]]
     validation: int | float | None
     maximize: Compared | None
     minimize: Compared | None
     widen: int
     setting: str = "lr"
+    unsupported: Sequence[Mapping[str, Any]] = ()  # the values and the error of each skipped combination
 
     def __post_init__(self) -> None:
         if self.maximize and self.minimize:
@@ -207,14 +211,33 @@ class Trials:
         if self.validation is not None:
             _check_validation(self.validation)
 
-    def choose(
-        self,
-        wanted: Mapping[Key, Sequence[float]],
-        confirm_on: Mapping[str, Sequence[Any]],
-        train: Callable[[Mapping[Key, Run]], Results],
-    ) -> tuple[dict[Key, Choice], Criterion, Results]:
+    def samples(self) -> Iterator[Run]:
+        first = {name: values[0] for name, values in self.others.items()}
+        for arm, values in self.grids.items():
+            for value in values:
+                yield self.make(**arm, **first, **{self.setting: value})
+
+    def describe(self) -> dict[str, Any]:
+        if not isinstance(self.make, TypedSettings):
+            return {"setting": self.setting}
+        return vars(self) | {
+            "make": asdict(self.make),
+            "grids": [[dict(arm), some] for arm, some in self.grids.items()],
+        }
+
+    @classmethod
+    def restore(cls, description: Mapping[str, Any]) -> TuningJob | None:
+        if "make" not in description:
+            return None
+        grids = {Key(**arm): values for arm, values in description["grids"]}
+        return cls(**dict(description, make=TypedSettings(**description["make"]), grids=grids))
+
+    def conduct(self, trainer: Trainer) -> Scored:
         """Train each arm's values, then those that the rule asks for. Return the choices, criterion and runs."""
+        kept = replace(trainer.kept, keeping=replace(trainer.kept.keeping, final_state_mb=0))  # no run gets longer
+        train = partial(train_runs, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
+        wanted = {arm: values for arm, values in self.grids.items() if values}
         arms = [*wanted]
         for room in range(self.widen, -1, -1):
             histories |= train({key: run for arm, some in wanted.items() for key, run in self._of(arm, some).items()})
@@ -225,8 +248,8 @@ class Trials:
                 choices = {arm: replace(one, wanted=self._next_value(arm, one)) for arm, one in choices.items()}
             if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted is not None}):
                 break
-        if confirm_on:
-            choices |= replace(self, others={**self.others, **confirm_on}).confirm(choices, criterion, train)
+        if self.confirm_on:
+            choices |= replace(self, others={**self.others, **self.confirm_on}).confirm(choices, criterion, train)
         return choices, criterion, found
 
     def _next_value(self, arm: Key, choice: Choice) -> float | None:
@@ -239,8 +262,8 @@ class Trials:
                 return value
         return None
 
-    def check(self, choices: Mapping[Key, Choice]) -> None:
-        """Raise InputError for an arm without a value that can be taken."""
+    def check(self, choices: Mapping[Key, Choice], error: type[Exception] = InputError) -> None:
+        """Raise the `error` for an arm without a value that can be taken."""
         for arm, choice in choices.items():
             if choice.best is None:
                 tried = ", ".join(f"{one:g}{' (failed)' * (one in choice.failed)}" for one in choice.means)
@@ -248,7 +271,7 @@ class Trials:
                 wanted = f"a value that trains{named}; try other values, or a lower learning rate"
                 if self.setting in RATES:
                     wanted = f"a learning rate that trains, with no failed one next to it{named}; begin with lower ones"
-                raise InputError(f"{self.setting}: got {tried}; expected {wanted}")
+                raise error(f"{self.setting}: got {tried}; expected {wanted}")
 
     def warnings(
         self, choices: Mapping[Key, Choice], criterion: Criterion, found: Results, widen: str, confirm_on: str
@@ -318,7 +341,8 @@ class Trials:
                 )
         elif len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
             wanted = "a run with lr=lr, and with it in a scheduler's own rates, such as max_lr"
-            raise KnobError("make", f"got the same learning rates for every lr; expected {wanted}")
+            key = self.setting if isinstance(self.make, TypedSettings) else "make"
+            raise KnobError(key, f"got the same learning rates for every lr; expected {wanted}")
         return runs
 
     def _run(self, **settings: Any) -> Run:

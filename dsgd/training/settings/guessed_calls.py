@@ -10,6 +10,7 @@ from functools import wraps
 from inspect import signature
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
+from dsgd.errors import problems_of
 from dsgd.glossary import closest, rows_for
 
 P = ParamSpec("P")
@@ -118,8 +119,9 @@ def add_call(
         own: The names of the function's other arguments.
     """
     name, message = re.split(r"\W", usage)[1], str(error)
-    is_own = message.startswith(f"{name}() ") and "dataclasses.replace" not in message
-    if not (is_own or re.search(r"did you mean (dsgd\.Run\(|[\w.]+=)", message)):
+    is_own = message.startswith(f"{name}() ")  # Python's form for wrong arguments
+    suggests_settings = any("=" in problem.meant for problem in problems_of(error))
+    if not (is_own or suggests_settings or hasattr(error, "without_call")):
         return
     first = values[0] if values else None
     items = first.values() if isinstance(first, Mapping) else first if isinstance(first, list | tuple) else ()
@@ -129,7 +131,8 @@ def add_call(
     with suppress(Exception):  # a correction that fails must not hide the error
         hint = _corrected(usage, values, keywords, run, own)
         if isinstance(error, TypeError):
-            error.args = (f"{message.partition('; did you mean')[0]}; did you mean {hint}",)
+            message = vars(error).setdefault("without_call", message)
+            error.args = (f"{message}; did you mean {hint}",)
         else:  # the command line shows this message too, but only a traceback shows notes
             error.__notes__ = [f"In Python, did you mean {hint}"]
 

@@ -7,7 +7,7 @@ from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Union, get_args, get_origin
 
 from dsgd.errors import ConfigError as ConfigError
-from dsgd.errors import InputError, dotted
+from dsgd.errors import InputError, MissingFile, Problem, UnknownKey, dotted, lacks_file, problems_of
 from dsgd.errors import one_line as one_line
 from dsgd.glossary import closest, same_word
 from topologies.arguments import knob_of
@@ -60,7 +60,8 @@ def refuse_key(path: str, allowed: Iterable[str], part: str = "", value: Any = N
     if of_run and key == path:
         listed = "dsgd run --help lists the settings"
     meant = _translated(path, value, allowed if key == path else ()) if of_run else None
-    refuse(path, f"unknown key{_hint(meant or closest(key, allowed))}; {listed}")
+    meant = meant or closest(key, allowed) or ""
+    raise ConfigError(UnknownKey(f"{path}: unknown key{hint_at(meant)}; {listed}").suggesting(meant))
 
 
 def refuse_type(given: Any, hint: Any, path: str) -> NoReturn:
@@ -77,7 +78,8 @@ def refused(error: BaseException, path: str, keys: Iterable[str] = ()) -> Config
     knob = knob_of(error) or (first if first in keys else "")
     at = dotted(path, knob) if knob else path
     said = sentence[start.end() :] if start and knob and first == knob.rpartition(".")[2] else sentence
-    return ConfigError(f"{at}: {said}" if at else said)
+    problem = MissingFile(error) if lacks_file(error) else problems_of(error)[0]
+    return ConfigError(problem.reworded(f"{at}: {said}" if at else said))
 
 
 def choice(allowed: Iterable[str], given: Any, path: str, also: str = "") -> str:
@@ -90,7 +92,9 @@ def choice(allowed: Iterable[str], given: Any, path: str, also: str = "") -> str
     if not isinstance(given, str):
         refuse(path, f"got {shown(given)}; expected a name, one of {listed}")
     if given not in allowed:
-        refuse(path, f"got {shown(given)}{name_hint(given, allowed, path)}; expected one of {listed}")
+        meant = meant_name(given, allowed, path)
+        problem = Problem(f"{path}: got {shown(given)}{hint_at(meant)}; expected one of {listed}")
+        raise ConfigError(problem.suggesting(meant))
     return given
 
 
@@ -123,18 +127,18 @@ def shown(given: Any) -> str:
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 3]}..."
 
 
-def name_hint(given: str, allowed: Collection[str], path: str) -> str:
-    """Return the question whether another name or other settings were meant; empty if there are none."""
+def meant_name(given: str, allowed: Collection[str], path: str) -> str:
+    """Return the name or the other settings that may be meant; empty if there are none."""
     key = re.sub(r"(\[\d+\])?(\.name)?$", "", path)
     translated = _translated(key, given, is_name=True)
     if translated == f"{key}s={given}":  # the list of such components refuses the same name
         translated = None
     meant = same_word(given, allowed) or translated or closest(given, allowed) or ""
     name = meant.partition("=")[2]
-    return _hint(name if name in allowed else meant)
+    return name if name in allowed else meant
 
 
-def _hint(meant: str | None) -> str:
+def hint_at(meant: str) -> str:
     return f" (did you mean {meant}?)" if meant else ""
 
 

@@ -28,6 +28,7 @@ from dsgd.storage.safe_yaml import read_file
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
+from dsgd.training.settings.lost_values import warn_of_overrides
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
@@ -80,6 +81,7 @@ def load(path: str | Path | Mapping[str, Any] | None, overrides: Sequence[str] =
     if problems or more:
         raise ConfigError(*problems, *more)
     config: Config = values["config"]
+    warn_of_overrides(content, given, config.run)
     check_run(config.run)
     return config
 

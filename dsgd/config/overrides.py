@@ -11,10 +11,9 @@ from dsgd.config.short_forms import yielding_to
 from dsgd.config.sweeps import key_of
 from dsgd.errors import InputError, UnknownKey, cut, one_line
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
-from dsgd.training.settings.named_topology import is_schedule_name
-
-BARE = {"topology": "graph"}  # the key that a bare string sets, where it is not name
-RIVALS = ("steps", "epochs", "seconds")  # an override of one replaces the others in the file
+from dsgd.training.settings.dotted_keys import BARE as BARE
+from dsgd.training.settings.dotted_keys import mapping_at, with_value
+from dsgd.training.settings.length import LENGTHS
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
@@ -25,7 +24,7 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
     overrides = sorted(_without_replaced(overrides), key=_rank)
     result, problems = _applied(yielding_to(_applied({}, overrides)[0], config), overrides)
     overridden = [*map(key_of, overrides)]
-    for key, rival in permutations(RIVALS, 2):
+    for key, rival in permutations(LENGTHS, 2):
         if key in overridden and rival not in overridden and result.get(key) is not None:
             result.pop(rival, None)
     return result, problems
@@ -76,7 +75,7 @@ def _sets(override: str, path: str) -> bool:
     try:
         node: Mapping[str, Any] = with_override({}, override)
         for depth, key in enumerate(keys[:-1], start=1):
-            node = _opened(node.get(key), tuple(keys[:depth]), keys[depth:])
+            node = mapping_at(node.get(key), tuple(keys[:depth]), keys[depth:])
     except ValueError:  # `_applied` reports it
         return False
     return keys[-1] in node
@@ -102,35 +101,4 @@ def with_override(config: Mapping[str, Any], override: str) -> dict[str, Any]:
     if not equals or not all(keys) or len(keys) > MAX_DEPTH:
         quotes = "" if equals else ", in quotes if it has spaces"
         raise InputError(f"got {override[:100]!r}; expected path.to.key=value{quotes}")
-    return _placed(config, keys, read_text(text, path, path), ())
-
-
-def _placed(node: Mapping[str, Any], keys: list[str], value: Any, above: tuple[str, ...]) -> dict[str, Any]:
-    key, *rest = keys
-    if not rest:
-        return {**node, key: value}
-    inner = _opened(node.get(key), (*above, key), rest)
-    return {**node, key: _placed(inner, rest, value, (*above, key))}
-
-
-def _opened(value: Any, path: tuple[str, ...], rest: list[str]) -> Mapping[str, Any]:
-    """Return `value` as a mapping that can hold the keys in `rest`."""
-    if (*path, *rest) in (("topology", "graph"), ("topology", "graph", "name")):
-        if is_schedule_name(value):
-            return {"schedule": value}
-        # Under `graph`, a schedule's name leaves open whether the new graph replaces the schedule or is used by it.
-        graph = value.get("graph") if isinstance(value, Mapping) else None
-        if is_schedule_name(name := graph.get("name") if isinstance(graph, Mapping) else graph):
-            wanted = f"topology=GRAPH, with topology.schedule={name} to keep the schedule"
-            raise InputError(f"topology.graph: got it after the schedule {name}; expected {wanted}")
-    if value is None or isinstance(value, str):
-        return {} if value is None else {BARE.get(".".join(path), "name"): value}
-    if not isinstance(value, Mapping):
-        here = ".".join(path)
-        example = f", with {{name: ..., {rest[-1]}: ...}} in its list" if _holds_parts(value) else ""
-        raise InputError(f"{'.'.join((*path, *rest))}: {here} is not a mapping; give {here} as a whole{example}")
-    return value
-
-
-def _holds_parts(value: Any) -> bool:
-    return isinstance(value, list) and any(isinstance(one, str | Mapping) for one in value)
+    return with_value(config, keys, read_text(text, path, path))

@@ -76,8 +76,8 @@ def test_a_folder_of_another_run_is_refused(small, tmp_path):
 def test_settings_are_those_of_a_run(small):
     result = dsgd.train(topology="ring", n=4, steps=2, task={"name": "digits", "train_size": 64}, batch_size=4)
     assert result.params["1.weight"].shape[0] == 4
-    with pytest.raises(TypeError, match="steps"):
-        dsgd.train(small(), steps=2)
+    changed = dsgd.train(small(), steps=2, **{"optimizer.momentum": 0.5})
+    assert changed.run == small(steps=2, optimizer={"momentum": 0.5})
     for wrong, meant in {"topolgy": "topology", "bakend": "backend"}.items():
         with pytest.raises(
             TypeError, match=rf"^train\(\) got an unexpected argument '{wrong}'; did you mean dsgd.train\({meant}="

@@ -209,7 +209,7 @@ def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name,
     model, folder = partial(Ends, outputs, last), tmp_path / "old"
     run = run_of(model, LABELS[labels], fusion="never")
     train_as_before(monkeypatch, lambda: dsgd.train(replace(run), out=folder), folder)
-    for opened in (dsgd.load(folder, run), dsgd.load(folder, model=model, data=run.task)):
+    for opened in (dsgd.load(folder, run), dsgd.load(folder, model=model, task=run.task)):
         column = "test_loss_mean_model"
         assert opened.measure("accuracy")[column] == pytest.approx(opened.history[-1][column])
     assert capsys.readouterr().err.count("trained on the wrong loss") == 2

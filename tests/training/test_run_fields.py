@@ -69,7 +69,7 @@ def test_nodes_of_a_graph_are_numbered_by_their_names():
 @pytest.mark.parametrize(
     ("fields", "knob"),
     [
-        ({"topology": RING, "n": 8}, "n"),
+        ({"topology": RING, "n": 9}, "n"),
         ({"topology": {"n": 4}, "n": 8}, "n"),
         ({"learning_rate": Cosine(), "lr": 0.1}, "lr"),
         ({"topology": np.eye(3)}, "topology"),

@@ -113,7 +113,9 @@ class Key:
         return key.followed_by(dict(self.following)) if self.following else key
 
     def __str__(self) -> str:
-        return " ".join(f"{name}={value}" for name, value in self.settings)
+        # Labels are stored and must differ, which the short texts of two runs need not.
+        values = {name: repr(value) if hasattr(value, "with_settings") else value for name, value in self.settings}
+        return " ".join(f"{name}={value}" for name, value in values.items())
 
 
 def settings_of(key: Key) -> dict[str, Any]:

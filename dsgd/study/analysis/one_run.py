@@ -24,6 +24,7 @@ def load(
     run: Run | None = None,
     *,
     model: Any = None,
+    task: Any = None,
     data: Any = None,
     loss: Any = None,
     plugins: str | Path | Sequence[str | Path] = (),
@@ -35,12 +36,14 @@ def load(
 
     Args:
         folder: The folder of a run, a sweep or an equivalence.
-        run: The whole run, in place of the four arguments below. It must have the model and the data that were trained.
+        run: The whole run, in place of the arguments below. It must have the model and the data that were trained.
             If it has a network, the measurements get that network's seconds.
         model: A custom model, for `Result.model`: its class, a function that builds it, a module, or "FILE.py:NAME".
             It needs the trained parameters' names and shapes. Arguments that were settings of a command are filled in.
-        data: Custom data, for `Result.measure` and `Result.probe`: anything that `task` takes, or "FILE.py:NAME".
-        loss: A custom loss for these two, likewise.
+        task: Custom data, for `Result.measure` and `Result.probe`: anything that `Run` takes, or "FILE.py:NAME". The
+            name of a data set selects among the runs of a sweep.
+        data: Another name for custom data.
+        loss: A custom loss for `Result.measure` and `Result.probe`, likewise.
         plugins: The files of `--plugin`. Their components stay registered, as after an import.
         settings: The settings that select one run of many, as for `Results.select`.
 
@@ -51,8 +54,11 @@ def load(
         ConfigError: The folder holds no finished run with these settings, or several; or it does not fit `run`.
     """
     path = Path(folder)
-    if data is None and not isinstance(settings.get("task", ""), str):  # as `dsgd.train` names them
-        data = settings.pop("task")
+    is_name = isinstance(task, str) and ".py" not in task
+    if data is None and not is_name:
+        data = task
+    elif task is not None:
+        settings["task"] = task
     code = {name: one for name, one in (("model", model), ("data", data), ("loss", loss)) if one is not None}
     files = [plugins] if isinstance(plugins, str | Path) else [*plugins]
     if run is not None and not hasattr(run, "batch_size"):
@@ -76,11 +82,11 @@ def _selected(folder: Path, settings: Mapping[str, Any], code: Mapping[str, Any]
     """Return the folder of the one run with these settings. In a sweep over models, the user's model selects too."""
     with filtered_warnings("ignore", r".* runs: \d+ replaced;"):  # which matters to means, not to one run
         runs = load_runs(folder).select(**settings)
-    for name in {"model", "loss"} & code.keys():
+    for name in code:
         own = str(getattr(code[name], "__name__", code[name])).rpartition(":")[2]
         for value in {value for key in runs for _, value in key.settings if str(value).rpartition(":")[2] == own}:
             with suppress(InputError):
-                runs = runs.select(**{name: value})
+                runs = runs.select(**{"task" if name == "data" else name: value})
     first, *others = runs
     if others:
         example = {name: value for name, value in first.settings if any(key[name] != value for key in others)}

@@ -153,7 +153,7 @@ def plain_settings(key: object) -> dict[str, Any]:
             return [*map(plain, value)]
         if value is None or (isinstance(value, str | Real) and isinstance(jsonable(value), str | int | float)):
             return jsonable(value)
-        return ADDRESS.sub("", str(value))
+        return ADDRESS.sub("", repr(value) if isinstance(value, Run) else str(value))
 
     return dict(plain(dict(key.settings) if isinstance(key, Key) else {"label": key}))
 

@@ -1,60 +1,163 @@
-"""Create the runs of `dsgd.sweep` from a dict of settings, in which lists are swept."""
+"""Create the runs of a sweep from an optional run and settings, in which lists are swept."""
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
-from functools import reduce
 from itertools import product
-from operator import getitem
 from typing import Any
 
 import numpy as np
 
 from dsgd.config.checks import check_run
-from dsgd.config.overrides import with_override
-from dsgd.errors import ConfigError, bad_value
+from dsgd.errors import ConfigError, KnobError, bad_value
 from dsgd.reports.settings import as_typed
-from dsgd.study.analysis.keys import Key
-from dsgd.training.run import Run
-from dsgd.training.settings.description import describe
+from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
+from dsgd.training.run import Run, derive
+from dsgd.training.settings.lost_values import stated_values
+from dsgd.training.settings.parameters import without
 from dsgd.training.settings.parts import PLAIN, plain, type_hints
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.run_fields import LISTS
-from dsgd.training.settings.user_objects import plain_containers, task_of
+from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import Task
 
 
-def runs_of(settings: Mapping[str, Any]) -> dict[Key, Run]:
-    """Return a run for each combination of the lists, ranges and vectors; the last one changes fastest."""
-    settings = {name: plain_containers(value) for name, value in settings.items()}
-    swept = {}
-    for name, given in settings.items():
+class SettingsGrid:
+    """The runs that settings derive from an optional run. Lists, ranges and vectors are swept.
+
+    Attributes:
+        values: The labels of each swept setting.
+    """
+
+    def __init__(self, run: Run | None, settings: Mapping[str, Any]) -> None:
+        self.run = run
+        self.settings = dict(settings)
+        self._swept = {name: swept for name, given in settings.items() if (swept := _swept_values(name, given))}
+        self.values = {name: [*swept] for name, swept in self._swept.items()}
+        # By the identities of the task's settings, which are held so that no other object gets them.
+        self._tasks: dict[Any, tuple[Task, dict[str, Any]]] = {}
+        self._sizes: dict[int, bool] = {}  # each n so far, and True if a named graph has got it without being asked
+
+    def __call__(self, **labels: Any) -> Run:
+        """Return the run with one label for each swept setting. A value that is no label is taken as it is."""
+        settings = self.settings | {name: self._value(name, label) for name, label in labels.items()}
+        try:
+            run = self._derive(settings)
+        except ValueError as error:
+            if remedy := self._remedy(settings):
+                raise ConfigError(*f"{error}. {remedy}".splitlines()) from None
+            raise
+        check_run(run)
+        self._warn_of_sizes(run.topology.n, settings)
+        return run
+
+    def runs(self) -> dict[Key, Run]:
+        """Return a run for each combination of the swept values; the last setting changes fastest."""
+        combinations = (dict(zip(self.values, labels, strict=True)) for labels in product(*self.values.values()))
+        return {Key(**labels): self(**labels) for labels in combinations}
+
+    def _value(self, name: str, label: Any) -> Any:
+        try:
+            return self._swept[name][label]
+        except (KeyError, TypeError):  # a mapping or an array has no hash
+            return label
+
+    def _derive(self, given: Mapping[str, Any]) -> Run:
+        settings = dict(given)
+        # The command line reads clip_norm=2 as 2.0, and a run's digest depends on that type.
+        for name, hint in type_hints(Run).items():
+            if hint in (int, float, float | None) and type(settings.get(name)) in (int, float, tuple):
+                settings[name] = plain(hint, settings[name], name)
+        # Runs with the same task share its examples, so a data function is called once.
+        of_task = {name: value for name, value in settings.items() if name.partition(".")[0] == "task"}
+        identities = frozenset((name, id(value)) for name, value in of_task.items())
+        if identities in self._tasks:
+            settings = without(settings, *of_task) | {"task": self._tasks[identities][0]}
+        run = derive(self.run, settings)
+        self._tasks.setdefault(identities, (run.task, of_task))
+        return run
+
+    def _remedy(self, settings: dict[str, Any]) -> str:
+        """Return the other reading of a list or a mapping with which refused settings work; empty if there is none."""
+        for name, given in self.settings.items():
+            if name in self.values and "." in name and self._works(settings | {name: given}):
+                return f"A list is swept; write [{given}] for a single value"
+            if not isinstance(given, Mapping) or not given or given.keys() & {"name", "graph", "schedule", "train"}:
+                continue
+            if all(not isinstance(one, int | float) and self._works(settings | {name: one}) for one in given.values()):
+                names = ", ".join(f"{label!r}: ..." for label in given)
+                return f"A mapping is one component; to sweep named values, write {name}=dsgd.named({{{names}}})"
+        return ""
+
+    def _works(self, settings: Mapping[str, Any]) -> bool:
+        try:
+            self._derive(settings)
+        except (TypeError, ValueError):
+            return False
+        return True
+
+    def _warn_of_sizes(self, n: int, settings: Mapping[str, Any]) -> None:
+        if settings.get("n") or settings.get("topology.n"):
+            return
+        stated = [stated_values({"topology": settings.get(name)}) for name in ("topology", "topology.graph")]
+        has_warned = len(self._sizes) > 1 and any(self._sizes.values())
+        self._sizes[n] = self._sizes.get(n) or not any("n" in values for values in stated)
+        if len(self._sizes) > 1 and any(self._sizes.values()) and not has_warned:
+            sizes = " and ".join(map(str, sorted(self._sizes)))
+            warnings.warn(f"topology: got graphs of {sizes} nodes; give n to set the size of named ones", stacklevel=1)
+
+
+def runs_of(runs: Run | Mapping[Any, Run] | None, settings: Mapping[str, Any]) -> dict[Key, Run]:
+    """Return the grid of the settings for no run, for one, or for each of several, whose keys it extends."""
+    if not isinstance(runs, Mapping):
+        return SettingsGrid(runs, settings).runs()
+    if not settings:
+        return dict(runs)
+    derived: dict[Key, Run] = {}
+    for label, base in runs.items():
+        old = label if isinstance(label, Key) else Key(run=label)
+        if not isinstance(base, Run):
+            raise KnobError("runs", f"got a {type(base).__name__} for {old}; expected a Run for the settings to change")
+        names = {name: _name_in(old, name) for name in settings}
+        replaced = [name for name in settings if names[name] in settings_of(old)]
+        # A key must not keep the old value of a setting that has a single new one.
+        single = {name: [settings[name]] for name in replaced if not _swept_values(name, settings[name])}
+        for new, run in SettingsGrid(base, {**settings, **single}).runs().items():
+            labels = {names[name]: value for name, value in new.settings}
+            key = Key(**dict(old.settings) | labels).shown_as(Key(**dict(old.shown) | labels))
+            key = key.followed_by(without(dict(old.following), *labels))
+            if derived.setdefault(key, run) != run:
+                wanted = "runs that differ in nothing else: select one value of it first"
+                raise KnobError(replaced[0], f"got several different runs for {key}; expected {wanted}")
+    return derived
+
+
+def _name_in(key: Key, name: str) -> str:
+    """Return the key's spelling of a setting. The run's seed is not that of a graph, and a schedule is no rate."""
+    has_spellings = "." in name or (name in FULL_PATHS and name != "learning_rate")
+    spelling = setting_name([key], name) if has_spellings else name
+    return name if spelling == "learning_rate" else spelling
+
+
+def _swept_values(name: str, given: Any) -> dict[Any, Any]:
+    """Return the values of a swept setting by their labels; empty for a single value."""
+    values = given
+    has_names = isinstance(given, list) and type(given) is not list  # a copy would lose those of `dsgd.named`
+    if not has_names:
+        given = plain_containers(given)
         if not (isinstance(given, list | range) or (isinstance(given, np.ndarray) and given.ndim == 1)):
-            continue
+            return {}
         values = [one.item() if isinstance(one, np.generic) else one for one in given]
         if name in (*LISTS, "local_parameters") and not any(isinstance(one, list | tuple) for one in values):
             # Runs that differ only in their metrics are one run, and a single item has only one reading.
             if name == "metrics" or len(values) < 2:
-                continue
+                return {}
             raise bad_value(name, given, "a list of lists: [[a, b]] gives every run both, and [[a], [b]] sweeps them")
-        swept[name] = dict(zip(_labels(values), values, strict=True))
-        if not values or len(swept[name]) < len(values):
-            raise bad_value(name, given, "one or more values, each once")
-    keys = [Key(**dict(zip(swept, labels, strict=True))) for labels in product(*swept.values())]
-    runs, tasks = {}, dict[str, Any]()
-    try:
-        for key in keys:
-            given = _nested({**settings, **{name: swept[name][label] for name, label in key.settings}})
-            # Runs with the same task share its examples, so a data function is called once.
-            of_task = repr([pair for pair in key.settings if pair[0].startswith("task")])
-            if of_task not in tasks:
-                tasks[of_task] = task_of(given["task"])
-            runs[key] = _run(given | {"task": tasks[of_task]})
-    except ConfigError as error:
-        if (name := str(error).partition(":")[0]) in swept and "expected a list" in str(error):
-            raise ConfigError(f"{error}. A list is swept; write [{settings[name]}] for a single value") from None
-        raise
-    return runs
+    swept = dict(zip(_labels(values), values, strict=True))
+    if not values or len(swept) < len(values):
+        raise bad_value(name, given, "one or more values, each once")
+    return swept
 
 
 def _labels(values: Sequence[Any]) -> list[Any]:
@@ -73,31 +176,3 @@ def _labels(values: Sequence[Any]) -> list[Any]:
     return [
         f"{one} #{i + 1}" if labels.count(one) > 1 and one is not values[i] else one for i, one in enumerate(labels)
     ]
-
-
-def _nested(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments of `Run` for its arguments and dotted keys, in any order."""
-    given: dict[str, Any] = {"task": "digits"} | {name: value for name, value in settings.items() if "." not in name}
-    paths = sorted((name for name in settings if "." in name), key=len)
-    for name in {"task", "model", "loss"} & {path.partition(".")[0] for path in paths} & given.keys():
-        value = given[name]
-        if isinstance(value, Task):
-            given[name] = {"name": value.data, "partition": describe(value.partition)}
-        elif isinstance(value, Mapping):
-            given[name] = {"name": value} if "train" in value else value
-        elif name == "task" or (callable(value) and type(value) not in PARTS):
-            given[name] = {"name": value}
-    for path in paths:
-        *above, name = path.split(".")
-        given = with_override(given, f"{path}=null")  # copies the mappings on the way; the value may be any object
-        reduce(getitem, above, given)[name] = settings[path]
-    return given
-
-
-def _run(given: dict[str, Any]) -> Run:
-    # The command line reads epochs=2 as 2.0, and a run's digest depends on that type.
-    for name, hint in type_hints(Run).items():
-        if hint in (int, float, float | None) and type(given.get(name)) in (int, float, tuple):
-            given[name] = plain(hint, given[name], name)
-    check_run(run := Run(**given))
-    return run

@@ -87,7 +87,7 @@ def sweep(
     if named and all(isinstance(key, str) and not isinstance(one, Run | Exception) for key, one in named.items()):
         from dsgd.study.sweeps.settings_grid import runs_of  # it imports YAML
 
-        named = runs_of(named)
+        named = runs_of(None, named)
     job = SweepJob.of(named, keyed=isinstance(runs, Mapping), accepts_divergence=accepts_divergence)
     shared = () if callable(observers) else as_observers(observers)
     execution = Execution(

@@ -111,8 +111,8 @@ def add_call(
 
     Args:
         error: Any error of the call. One with another cause stays as it is.
-        usage: The right call. In it {settings} stands for the run's settings as keywords, {grid} for them as a dict of
-            lists, and {own} for the function's other arguments.
+        usage: The right call. In it {settings} stands for the run and its settings, {grid} for the same where lists
+            are swept, and {own} for the function's other arguments.
         values: The positional arguments that were given.
         keywords: The keyword arguments that were given.
         run: The class `Run`.
@@ -124,17 +124,26 @@ def add_call(
     if not (is_own or suggests_settings or hasattr(error, "without_call")):
         return
     first = values[0] if values else None
-    items = first.values() if isinstance(first, Mapping) else first if isinstance(first, list | tuple) else ()
-    makes_runs = "lambda" in usage and callable(first) and not hasattr(first, "forward")
-    if makes_runs or any(isinstance(one, run) for one in items) or (isinstance(first, run) and not is_own):
+    makes_runs = name == "tune" and callable(first) and not hasattr(first, "forward")
+    only_runs = _name_of_runs(first, run) and keywords.keys() <= {*own}
+    if makes_runs or (only_runs and not is_own):
         return  # the settings are not among the arguments
     with suppress(Exception):  # a correction that fails must not hide the error
         hint = _corrected(usage, values, keywords, run, own)
         if isinstance(error, TypeError):
-            message = vars(error).setdefault("without_call", message)
+            message = vars(error).setdefault("without_call", message).replace("Run()", f"{name}()", 1)
             error.args = (f"{message}; did you mean {hint}",)
         else:  # the command line shows this message too, but only a traceback shows notes
             error.__notes__ = [f"In Python, did you mean {hint}"]
+
+
+def _name_of_runs(value: Any, run: type[Any]) -> str:
+    """Return the variable by which a hint names a run or several; empty for any other value."""
+    if isinstance(value, Mapping):
+        value = [*value.values()]
+    if isinstance(value, list | tuple) and any(isinstance(one, run) for one in value):
+        return "runs"
+    return "run" if isinstance(value, run) else ""
 
 
 def _meant_keyword(name: str, own: Collection[str]) -> _Keyword | None:
@@ -158,10 +167,12 @@ def _corrected(
     keys = signature(run).parameters
     given, whole_run = dict[str, Any](), ""
     for index, value in enumerate(values):
-        if isinstance(value, Mapping):
+        if variable := _name_of_runs(value, run):
+            whole_run = variable
+        elif isinstance(value, Mapping):
             given |= value
-        elif isinstance(value, run) or str(value).endswith((".yaml", ".yml")):
-            whole_run = "run" if isinstance(value, run) else f"dsgd.load_config({str(value)!r})"
+        elif str(value).endswith((".yaml", ".yml")):
+            whole_run = f"dsgd.load_config({str(value)!r})"
         elif index and (whole_run or isinstance(values[0], Mapping)):
             keywords = {**keywords, "out": value}
         else:
@@ -186,13 +197,16 @@ def _corrected(
             notes.append(f"{name} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
         else:
             settings[name] = DATA if (name, text) == ("task", "...") and name not in keywords else _source(text)
-    if whole_run and not settings and not re.search("lambda|grid", usage):
-        usage = re.sub(r"dsgd\.Run\((.*?)\)", r"\1", usage)
-    elif whole_run:
-        whole_run, notes = "", [*notes, "Add the other settings of your run."]
-    call = usage.format(
-        settings=whole_run or ", ".join(f"{key}={text}" for key, text in _nested(settings).items()),
-        grid=_dict(settings),
+    if usage.startswith("dsgd.Run(") and any(key.startswith("task.") for key in settings):
+        settings.setdefault("task", "'digits'")
+    # A list inside a component's mapping would not be swept.
+    dotted = {key: text for key, text in settings.items() if "." in key and "{grid}" in usage}
+    nested = _nested({key: text for key, text in settings.items() if key not in dotted})
+    words = [whole_run, *(f"{key}={text}" for key, text in nested.items())]
+    if dotted:
+        words.append(f"**{_dict(dotted)}")
+    call = usage.replace("{grid}", "{settings}").format(
+        settings=", ".join(filter(None, words)),
         own=", ".join(f"{key}={text}" for key, text in arguments.items()),
     )
     return " ".join(filter(None, [call.replace("(, ", "(").replace(", )", ")") + "?", *found.notes, *notes]))
@@ -234,12 +248,7 @@ def _nested(settings: Mapping[str, str]) -> dict[str, str]:
     nested = {}
     for head in dict.fromkeys(key.partition(".")[0] for key in settings):
         inner = {key.removeprefix(f"{head}."): text for key, text in settings.items() if key.startswith(f"{head}.")}
-        name = settings.get(head, "'digits'" if head == "task" else "")
-        if name in (DATA, "...") and "partition" in inner:
-            kind = inner.pop("partition").strip("'").title().replace("_", "")
-            parameters = ", ".join(f"{key.rpartition('.')[2]}={text}" for key, text in inner.items())
-            nested[head] = f"dsgd.Task({DATA}, dsgd.data.{kind}({parameters}))"
-        else:
-            named = {"graph" if head == "topology" else "name": name} if name else {}
-            nested[head] = _dict(_nested(named | inner)) if inner else name
+        name = settings.get(head, "")
+        named = {"graph" if head == "topology" else "name": name} if name else {}
+        nested[head] = _dict(_nested(named | inner)) if inner else name
     return nested

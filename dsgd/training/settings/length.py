@@ -23,7 +23,14 @@ COPIED = "_defaulted"  # the pseudo-field of a run behind which `dataclasses.rep
 METRICS_BY_EPOCHS: tuple[Metric, ...] = (Consensus(), Accuracy(), RunningLoss())
 COUNTED = ("steps", "measure_every")  # the fields that a run by epochs computes
 BUDGETS = ("epochs", "seconds")  # the lengths that stand in place of steps
+LENGTHS = ("steps", *BUDGETS)  # a new one replaces the others
 DIGITS = 15  # of a float, at most
+
+
+class Defaulted(tuple[str, ...]):  # a tuple's subclass can have no slots
+    """The value of `COPIED`: the fields that the original `run` has left to their defaults."""
+
+    run: Any
 
 
 @dataclass(frozen=True)
@@ -110,7 +117,7 @@ def with_one_length(settings: Mapping[str, Any], unchosen: Collection[str]) -> d
     names = [*settings]
     copied = set(names[names.index(COPIED) :] if COPIED in settings else ())
     found = {name: value for name, value in settings.items() if name not in copied & {COPIED, *unchosen}}
-    if any(name not in copied and found.get(name) is not None for name in ("steps", *BUDGETS)):
+    if any(name not in copied and found.get(name) is not None for name in LENGTHS):
         found |= dict.fromkeys(copied & {*BUDGETS})
     budgets = {name: found[name] for name in BUDGETS if found.get(name) is not None}
     if "steps" in copied and any(name in settings and name not in copied for name in BUDGETS):
@@ -121,7 +128,7 @@ def with_one_length(settings: Mapping[str, Any], unchosen: Collection[str]) -> d
     for name, amount in budgets.items():
         if isinstance(amount, bool) or not isinstance(amount, Real) or not 0 < float(amount) < math.inf:
             raise bad_value(name, amount, "a number greater than 0")
-        for other in ("steps", *BUDGETS):
+        for other in LENGTHS:
             if other != name and found.get(other) is not None:
                 wanted = "one of the two: leave the other out"
                 raise KnobError(name, f"got {amount} beside {other}={found[other]}; expected {wanted}")

@@ -1,0 +1,207 @@
+"""Compute the arguments of a run that has some new settings, and keeps all others of an old run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import fields, is_dataclass, replace
+from numbers import Real
+from typing import Any
+
+from dsgd.data import PARTITIONS
+from dsgd.errors import KnobError
+from dsgd.metrics.module_function import ModuleFunction
+from dsgd.training.recipe.learning_rates import (
+    WARMUP_LENGTHS,
+    WARMUP_PARAMETERS,
+    Constant,
+    Cosine,
+    Multistep,
+    Warmup,
+    added_parameters,
+    without_warmup,
+)
+from dsgd.training.recipe.torch_scheduler import OwnScheduler
+from dsgd.training.settings.changed_topology import change_topology
+from dsgd.training.settings.choices import spec_of
+from dsgd.training.settings.dotted_keys import with_value
+from dsgd.training.settings.length import COPIED, LENGTHS, METRICS_BY_EPOCHS
+from dsgd.training.settings.optimizer_rate import warn_of_default_rate, with_optimizers_rate
+from dsgd.training.settings.parameters import as_mapping, change_part, parameters_of, without
+from dsgd.training.settings.parts import PLAIN, part
+from dsgd.training.settings.registry import KINDS, name_of
+from dsgd.training.settings.run_fields import LISTS, read_fields, read_task, with_short_form
+from dsgd.training.settings.run_subclasses import is_namesake
+from dsgd.training.settings.user_arguments import BoundData
+from dsgd.training.settings.user_objects import object_name, plain_containers, with_user_objects
+from dsgd.training.task import TASKS, Task, has_legacy_rule, with_rule
+from topologies.arguments import about
+
+COMPONENTS = {*KINDS, "early_stopping", "lr_scaling"} - {"task", "learning_rate"}
+
+
+def derived_arguments(run: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return all arguments for the class of `run`. They are objects, since a dataclass that inherits reads no names."""
+    ours = spec_of(type(run)).__dataclass_fields__
+    of_subclass = [f.name for f in fields(run) if f.name not in ours or is_namesake(run, f.name)]
+    # Sorted, since the order of a torch optimizer's options is part of the digest.
+    changes = changed_arguments(run, without(dict(sorted(settings.items())), *of_subclass))
+    changes = read_fields(type(run), with_user_objects(changes))
+
+    has_new_optimizer = type(changes.get("optimizer", run.optimizer)) is not type(run.optimizer)
+    if has_new_optimizer and "learning_rate" not in changes and run.learning_rate == Constant():
+        warn_of_default_rate({}, changes["optimizer"])
+
+    kept = chosen_fields(run)
+    lengths = [name for name in LENGTHS if name not in of_subclass]
+    if any(changes.get(name) is not None for name in lengths):
+        kept = without(kept, *lengths)
+    elif any(name in changes and kept.get(name) is not None for name in lengths):
+        kept["steps"] = run.steps  # without its budget a run keeps the steps that this came to
+    return kept | changes | {name: settings[name] for name in of_subclass if name in settings}
+
+
+def chosen_fields(run: Any) -> dict[str, Any]:
+    """Return the fields of a run without those that it has filled in itself. This loads no data."""
+    filled = vars(run).get(COPIED, ())
+    chosen = {f.name: getattr(run, f.name) for f in fields(run) if f.init and f.name not in filled}
+    functions = tuple(metric for metric in run.metrics if isinstance(metric, ModuleFunction))
+    if functions and COPIED in vars(run):
+        defaults = type(run).metrics if run.epochs is None else METRICS_BY_EPOCHS
+        if run.metrics == (*defaults, *functions):
+            chosen["metrics"] = functions
+    return chosen
+
+
+def changed_arguments(run: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `Run` that keywords and dotted keys touch, completed from `run` unless it is None."""
+    given = _without_dots(settings)
+    for name in sorted(COMPONENTS & given.keys()):
+        given[name] = change_part(getattr(run, name, None), given[name], name)
+    if "task" in given:
+        given["task"] = _change_task(run.task if run else None, given["task"])
+
+    if "topology" in given:
+        given["topology"] = as_mapping(given["topology"], "graph")
+    given = with_short_form(given, "n", "topology", "graph")
+    if "topology" in given:
+        given["topology"] = change_topology(run.topology if run else None, given["topology"])
+
+    given = dict(with_optimizers_rate(given))
+    if "learning_rate" in given:
+        given["learning_rate"] = as_mapping(given["learning_rate"])
+    given = with_short_form(given, "lr", "learning_rate", "name")
+    if "learning_rate" in given:
+        given |= _change_learning_rate(run.learning_rate if run else None, given["learning_rate"])
+    return given
+
+
+def _without_dots(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Put the values of dotted keys into the mappings of their components."""
+    given = {name: plain_containers(value) for name, value in without(settings, "task").items() if "." not in name}
+    paths = sorted((name for name in settings if "." in name), key=len)
+    if isinstance(given.get("learning_rate"), Real):
+        given["learning_rate"] = {"lr": given["learning_rate"]}
+    if "task" in settings:
+        task = settings["task"]
+        if isinstance(task, type) and hasattr(task, "load"):
+            raise KnobError("task", f"got the class {task.__name__}; expected an object, such as {task.__name__}()")
+        if not is_whole_task(task):
+            task = dict(task) if isinstance(task, Mapping) and "train" not in task else {"name": task}
+        elif any(path.startswith("task.") for path in paths):
+            task = {"name": task.data, "partition": task.partition}
+        given["task"] = task
+    for path in paths:
+        head = path.partition(".")[0]
+        is_one_of_list = head in LISTS and (head in given or f"{head}.name" in paths)
+        if head not in (*COMPONENTS, "task", "topology", "learning_rate") and not is_one_of_list:
+            raise KnobError(path, f"got a parameter of {head}; expected {head} as a whole")
+        given = with_value(given, path.split("."), plain_containers(settings[path]))
+    return given
+
+
+def is_whole_task(given: Any) -> bool:
+    """Return True for a `Task` or a custom task, which has its own partition."""
+    return hasattr(given, "partition") and not hasattr(given, "__getitem__")
+
+
+def _change_task(old: Task | None, given: Any) -> Any:
+    if is_whole_task(given):
+        return given
+    partition = change_part(old.partition if old else None, given.get("partition", {}), "task.partition")
+    data = _change_data(old.data if old else "digits", without(given, "partition"))
+    if not isinstance(data, Mapping):
+        task = Task(data, part(PARTITIONS, "iid", plain_containers(partition), "task.partition"))
+    else:
+        task = {**data, "partition": partition}
+        if isinstance(name := data["name"], str):
+            with_user_objects({"task": name})  # which refuses FILE.py:NAME
+    if old is None:
+        return task
+
+    task = with_user_objects({"task": task})["task"]
+    if isinstance(task, Mapping):
+        task = read_task(task, "task")
+    if not is_dataclass(old):
+        raise KnobError("task", f"got a change of the custom task {name_of(old)}; expected a new task object")
+    task = replace(old, data=task.data, partition=task.partition)
+    return with_rule(task, legacy=True) if has_legacy_rule(old) and task.data is old.data else task
+
+
+def _change_data(old: Any, changes: dict[str, Any]) -> Any:
+    name = changes.get("name", "")
+    if not isinstance(name, str) and (not hasattr(name, "load") or "reader" in changes):
+        is_same_function = isinstance(old, BoundData) and callable(name) and object_name(name) == old.of
+        return old.arguments | changes if is_same_function else changes
+    # Data that are made of others, as by label noise, are made of the run's.
+    is_derived = isinstance(name, str) and name in TASKS and "source" in TASKS[name].__dataclass_fields__
+    if is_derived and not isinstance(old, str):
+        source = getattr(old, "source", None)
+        source = source if hasattr(source, "load") else old
+        changes = changes | {"source": change_part(source, changes.get("source", {}), "task.source")}
+    data = change_part(old, changes, "task")
+    return {"name": data} if isinstance(data, str) else data
+
+
+def rate_and_warmup(schedule: Any) -> dict[str, Any]:
+    """Return the parameters that outlast a change of the learning rate schedule."""
+    kept = {}
+    if isinstance(schedule, Warmup | Cosine | Multistep) and (schedule.warmup or schedule.warmup_epochs):
+        kept = {name: value for name, value in parameters_of(schedule).items() if name in WARMUP_PARAMETERS}
+    if hasattr(inner := without_warmup(schedule), "lr"):
+        kept["lr"] = inner.lr
+    return kept
+
+
+def _change_learning_rate(old: Any, changes: dict[str, Any]) -> dict[str, Any]:
+    """Return the argument `learning_rate`, and `lr` too for a function that creates a torch scheduler."""
+    kept = rate_and_warmup(old)
+    is_wrapped = isinstance(changes.get("name"), Warmup)
+    if hasattr(changes.get("name"), "at"):
+        old = changes.pop("name")
+        if not hasattr(without_warmup(old), "at"):  # a `Warmup` around a function has no rate yet
+            kept = without(kept, *WARMUP_PARAMETERS) | rate_and_warmup(old)
+        elif changes:
+            kept = rate_and_warmup(old)
+        else:
+            return {"learning_rate": old}
+    if changes.keys() & {*WARMUP_LENGTHS}:
+        kept |= dict.fromkeys(kept.keys() & {*WARMUP_LENGTHS}, 0)
+    changes = kept | changes
+
+    inner = without_warmup(old)
+    schedule = changes.get("name", inner)
+    if "lr" not in changes and old is not None and isinstance(schedule, str) and schedule != name_of(inner):
+        raise KnobError("lr", f"got none, and {name_of(inner)} has none to keep; expected one, such as lr=0.1")
+    if isinstance(schedule, PLAIN) or type(schedule) in KINDS["learning_rate"].table.values():
+        return {"learning_rate": change_part(inner, changes, "learning_rate")}
+
+    warmup = {name: changes.pop(name) for name in added_parameters(type(schedule)) if name in changes}
+    lr = None
+    if isinstance(schedule, OwnScheduler) or not hasattr(schedule, "at"):
+        lr = changes.pop("lr", None)
+        schedule = schedule.create if isinstance(schedule, OwnScheduler) else schedule
+    schedule = change_part(schedule, without(changes, "name"), "learning_rate")
+    if is_wrapped or any(warmup.get(name) for name in WARMUP_LENGTHS):
+        with about("learning_rate"):
+            schedule = Warmup(schedule, **{name: one for name, one in warmup.items() if one != getattr(Warmup, name)})
+    return {"learning_rate": schedule, "lr": lr}

@@ -1,0 +1,81 @@
+"""Warn if a component that is replaced as a whole takes n, the weight rule, the partition or the rate with it."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from typing import Any
+
+import networkx as nx
+
+from dsgd.errors import cut, one_line
+from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.settings.changed_run import is_whole_task, rate_and_warmup
+from dsgd.training.settings.changed_topology import topology_mapping
+from dsgd.training.settings.length import COPIED, Defaulted
+from dsgd.training.settings.named_topology import DEFAULT
+from dsgd.training.settings.optimizer_rate import with_optimizers_rate
+from dsgd.training.settings.parameters import as_mapping
+from dsgd.training.settings.parts import PLAIN
+from dsgd.training.settings.registry import name_of
+from topologies.formats.files import is_file_name
+
+DEFAULTS = {"n": DEFAULT.n, "topology.weights": DEFAULT.weights, "task.partition": "iid", "lr": Constant.lr}
+
+
+def stated_values(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of the four values that settings state. It is `...` where an object or a file brings its own."""
+    topology = as_mapping(settings.get("topology", {}), "graph")
+    stated = {"n": settings.get("n") or topology.get("n"), "topology.weights": topology.get("weights")}
+    graph = as_mapping(topology.get("graph")).get("name")
+    if not isinstance(graph, PLAIN) or is_file_name(graph):
+        stated["n"] = stated["n"] or ...
+    if not isinstance(graph, (*PLAIN, nx.Graph)):
+        stated["topology.weights"] = ...
+
+    task = settings.get("task")
+    if is_whole_task(task):
+        stated["task.partition"] = ...
+    elif isinstance(task, Mapping):
+        stated["task.partition"] = as_mapping(task.get("partition")).get("name")
+
+    schedule = settings.get("learning_rate", {})
+    if isinstance(schedule, str | Mapping):
+        stated["lr"] = settings.get("lr") or as_mapping(schedule).get("lr")
+    else:
+        stated["lr"] = schedule if isinstance(schedule, PLAIN) else ...
+    return {key: value for key, value in stated.items() if value is not None}
+
+
+def warn_of_replace(arguments: Mapping[str, Any], run: Any) -> None:
+    """Warn of the values that `run` has lost, if `dataclasses.replace` has passed these arguments."""
+    if not isinstance(copied := arguments.get(COPIED), Defaulted):
+        return
+    stated = stated_values(with_optimizers_rate(arguments))
+    if stated.keys() != DEFAULTS.keys():
+        for key, value in _lost(_values_of(copied.run), stated, run).items():
+            sentence = f"{key}: replace() has reset it from {value} to {DEFAULTS[key]}"
+            warnings.warn(f"{sentence}; run.with_settings(...) keeps what you do not name", stacklevel=4)
+
+
+def warn_of_overrides(content: Mapping[str, Any], overridden: Mapping[str, Any], run: Any) -> None:
+    """Warn of the values in a file's `content` that `run`, which was read from `overridden`, has lost."""
+    for key, value in _lost(stated_values(content), stated_values(overridden), run).items():
+        remedy = f"add {key}={value}"
+        if key == "task.partition":
+            remedy += " and its parameters"
+        sentence = f"{key}: an override has reset it from {value} to {DEFAULTS[key]}; {remedy} to keep it"
+        warnings.warn(cut(one_line(sentence)), stacklevel=1)
+
+
+def _lost(old: Mapping[str, Any], stated: Mapping[str, Any], run: Any) -> dict[str, Any]:
+    unstated = {key: value for key, value in old.items() if key not in stated and value not in (DEFAULTS[key], ...)}
+    return {key: value for key, value in unstated.items() if _values_of(run).get(key) == DEFAULTS[key]}
+
+
+def _values_of(run: Any) -> dict[str, Any]:
+    topology = topology_mapping(run.topology)
+    values = {"n": topology["n"], "task.partition": name_of(run.task.partition)}
+    if "graph" in topology or topology["schedule"]["name"] == "explicit":
+        values["topology.weights"] = topology.get("weights", DEFAULT.weights)
+    return values | {"lr": rate_and_warmup(run.learning_rate).get("lr", ...)}

@@ -269,7 +269,7 @@ def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> 
     """Return a result or an error that another process can unpickle, also without a GPU."""
     if isinstance(outcome, Result):
         outcome = replace(outcome, params=sent(outcome.params), best_params=sent(outcome.best_params))
-        return replace(outcome, twin_params=sent(outcome.twin_params), run=None)
+        return replace(outcome, twin_params=sent(outcome.twin_params), run=None)  # type: ignore[arg-type]  # see Result.run
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
     vars(outcome)["user_line"] = place_of(outcome)  # pickle drops the traceback

@@ -350,7 +350,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
 
 def _numbers_of(result: Result) -> Result:
     """Return a result without what the driver has already, or pulls in pieces."""
-    return replace(result, params={}, best_params={}, twin_params={}, history=[], run=None)
+    return replace(result, params={}, best_params={}, twin_params={}, history=[], run=None)  # type: ignore[arg-type]  # see Result.run
 
 
 def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:

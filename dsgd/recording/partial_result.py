@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields
 from functools import cached_property, partial
 from keyword import iskeyword
@@ -13,7 +13,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalises
 from dsgd.ensemble.modules.tensors import trained
 from dsgd.errors import InputError, Problem, one_line
-from dsgd.metrics import METRICS, Metric, Values
+from dsgd.metrics import METRICS, Metric
 from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.saved_module import initial_module
 from dsgd.recording.stored.evidence import Evidence
@@ -56,7 +56,7 @@ class PartialResult(Result):
     def model(self, replica: int | None = None) -> nn.Module:
         return self._module(self.params, replica, self._steps())
 
-    def measure(self, metric: str | Metric, /, **options: Any) -> Values:
+    def measure(self, metric: str | Metric | Callable[[Any], Any], /, **options: Any) -> dict[str, Any]:
         kind = METRICS.get(metric) if isinstance(metric, str) else metric
         needed = self._known.missing if declared(MetricTraits, kind).reads_rule else FOR_METRICS
         return self._complete_for(needed).measure(metric, **options)

@@ -156,7 +156,7 @@ class Overview:
 
     `details` has a sentence and blocks of text for each row of `runs`. `best` has the row and column of each bold cell
     of `means`, and `exported` has the means with all digits. `costs` are the figures over bytes and simulated seconds,
-    and `geometry` has the landscapes and spectra.
+    and `geometry` has the landscapes and spectra. `tuning` has the scores of the folder's tuning.
     """
 
     runs: Table
@@ -168,6 +168,7 @@ class Overview:
     figures: list[Figure] = field(default_factory=list)
     costs: list[Figure] = field(default_factory=list)
     geometry: list[Figure] = field(default_factory=list)
+    tuning: Table | None = None
 
 
 def comparison(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from xml.etree import ElementTree
 
 from dsgd.errors import InputError
+from dsgd.reports import display
 from dsgd.reports.formatting import without_controls
 
 if TYPE_CHECKING:
@@ -96,6 +97,22 @@ class Figure:
     caption: str = ""
     frames: Frames | None = None
     wide: bool = False
+
+    def __repr__(self) -> str:
+        return f"Figure({self.title!r}, {len(self.svg):,} characters in .svg)"
+
+    def _repr_svg_(self) -> str | None:
+        with suppress(InputError):
+            return standalone(self)
+        return None
+
+    def _repr_html_(self) -> str:
+        """Return the drawing in the notebook's text colour, with its caption."""
+        try:
+            svg = check_inert(self.svg)
+        except InputError as error:
+            return display.element("p", str(error))
+        return f'<div style="max-width: 48em">{svg}<p>{display.element("small", self.caption)}</p></div>'
 
 
 class Titled(Protocol):

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.errors import KnobError
 from dsgd.quantities import number_in
 from dsgd.reports.figures import INK, canvas
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.models import SCALE, SCALE_NOTES, MeasuredRun, columns_for, curve_panels, groups_of, with_twin_label
-from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn, renamed
+from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn, given_axes, renamed, root_figure
 from dsgd.reports.plots import Series, add_legend, contour_levels, floats, legend_entries, level_labels
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ def draw_landscapes(
     surface: bool = False,
     width: float | None = None,
     labels: Mapping[str, str] | None = None,
+    ax: object = None,
 ) -> Drawing | None:
     """Draw planes as filled contours or as surfaces, and lines as curves. Return None if no run has this kind.
 
@@ -93,6 +95,7 @@ def draw_landscapes(
         surface: Draw the planes in three dimensions.
         width: Inches of the whole figure.
         labels: Other texts for the names of runs and models.
+        ax: The user's axes, one per panel.
     """
     from dsgd.metrics.landscape import KINDS
 
@@ -101,13 +104,15 @@ def draw_landscapes(
     names = KINDS[kind].x_label, KINDS[kind].y_label
     labels = with_twin_label(labels)
     if planes := _planes([run for run in runs if _has_dimensions(run, kind, 2)], kind, labels):
+        if ax is not None:
+            return _draw_on(given_axes(ax, len(planes)), planes, names, surface)
         return _draw_planes(planes, names, surface, width)
 
     def curve(run: MeasuredRun, model: str) -> Series:
         return Series("", floats(run.numbers(at)), run.numbers(loss, model))
 
     if lines := [run for run in runs if _has_dimensions(run, kind, 1)]:
-        return drawn(curve_panels(lines, Panel(names[0], f"{LOSS} ({SCALE})", []), curve), width, labels=labels)
+        return drawn(curve_panels(lines, Panel(names[0], f"{LOSS} ({SCALE})", []), curve), width, labels=labels, ax=ax)
     return None
 
 
@@ -151,8 +156,6 @@ def shared_levels(planes: Sequence[Plane]) -> list[float]:
 
 def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool, width: float | None) -> Drawing:
     import matplotlib as mpl
-    from matplotlib.cm import ScalarMappable
-    from matplotlib.colors import BoundaryNorm
 
     rows = 1 + max(plane.place[0] for plane in planes)
     columns = 1 + max(plane.place[1] for plane in planes)
@@ -161,8 +164,6 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
     letters = max(12, int(side / LETTER) - 4)
     titles = [_title(plane, letters) for plane in planes]
     lines = max(len(title.splitlines()) for title in titles)
-    reach = max(float(np.abs(plane.at).max()) for plane in planes) or 1.0
-    levels = shared_levels(planes)
 
     height = rows * (side + 0.135 * lines + (0.1 if surface else -0.15)) + 0.35
     with canvas(height, width) as (drawing, whole):
@@ -171,36 +172,59 @@ def _draw_planes(planes: Sequence[Plane], names: tuple[str, str], surface: bool,
         whole.remove()
         drawing.set_layout_engine("constrained", h_pad=0.06, rect=(0, 0, 1, 0.985))
         grid = drawing.add_gridspec(rows, columns)
-        colours = None
-        if levels:
-            palette = mpl.colormaps["viridis"].resampled(len(levels) - 1)
-            colours = ScalarMappable(BoundaryNorm(levels, palette.N), palette)
-        taken = {plane.place for plane in planes}
-        for plane, title in zip(planes, titles, strict=True):
-            axes = drawing.add_subplot(grid[plane.place], projection="3d" if surface else None)
-            axes.set(xlim=(-reach, reach), ylim=(-reach, reach))
-            if surface:
-                _draw_surface(axes, plane, levels, colours)
-            else:
-                _draw_contours(axes, plane, levels, colours)
-                row, column = plane.place
-                is_lowest = (row + 1, column) not in taken
-                axes.tick_params(labelleft=not column, labelbottom=is_lowest, bottom=is_lowest)
-            axes.set_title(title)
-
-        if colours:
-            bar = drawing.colorbar(colours, ax=drawing.axes, label=RISE, aspect=18 * rows, shrink=0.85, pad=0.02)
-            bar.set_ticks(levels[1:-1], labels=level_labels(levels[1:-1]))
-            bar.minorticks_off()
+        every = [drawing.add_subplot(grid[plane.place], projection="3d" if surface else None) for plane in planes]
+        _fill_planes(every, planes, titles, surface, rows)
         if surface:
             drawing.supxlabel(f"x: {names[0]}, {SCALE}\ny: {names[1]}", fontsize=7)
         else:
             drawing.supxlabel(f"{names[0]}, {SCALE}", fontsize=8)
             drawing.supylabel(names[1], fontsize=8)
+            taken = {plane.place for plane in planes}
+            for axes, plane in zip(every, planes, strict=True):
+                row, column = plane.place
+                is_lowest = (row + 1, column) not in taken
+                axes.tick_params(labelleft=not column, labelbottom=is_lowest, bottom=is_lowest)
         if marks := next(filter(None, map(legend_entries, drawing.axes)), None):
             add_legend(drawing, marks, loc="outside upper right")
             drawing.set_figheight(drawing.get_figheight() + 0.25)
         return drawing
+
+
+def _draw_on(every: Sequence[Axes], planes: Sequence[Plane], names: tuple[str, str], surface: bool) -> Drawing:
+    """Draw the planes on the user's axes."""
+    if surface and any(axes.name != "3d" for axes in every):
+        raise KnobError("ax", 'got flat axes for surfaces; expected plt.subplots(subplot_kw={"projection": "3d"})')
+    _fill_planes(every, planes, [_title(plane, 32) for plane in planes], surface)
+    for axes in every:
+        if not surface:
+            axes.set(xlabel=f"{names[0]},\n{SCALE}", ylabel=names[1])
+        if marks := legend_entries(axes):
+            add_legend(axes, marks, fontsize="small")
+    return root_figure(every[0])
+
+
+def _fill_planes(
+    every: Sequence[Axes], planes: Sequence[Plane], titles: Sequence[str], surface: bool, rows: int = 1
+) -> None:
+    """Draw each plane on its axes, with one colour bar beside the `rows` of axes."""
+    import matplotlib as mpl
+    from matplotlib.cm import ScalarMappable
+    from matplotlib.colors import BoundaryNorm
+
+    reach = max(float(np.abs(plane.at).max()) for plane in planes) or 1.0
+    colours = None
+    if levels := shared_levels(planes):
+        palette = mpl.colormaps["viridis"].resampled(len(levels) - 1)
+        colours = ScalarMappable(BoundaryNorm(levels, palette.N), palette)
+    draw = _draw_surface if surface else _draw_contours
+    for axes, plane, title in zip(every, planes, titles, strict=True):
+        axes.set(xlim=(-reach, reach), ylim=(-reach, reach))
+        draw(axes, plane, levels, colours)
+        axes.set_title(title)
+    if colours:
+        bar = every[0].figure.colorbar(colours, ax=every, label=RISE, aspect=18 * rows, shrink=0.85, pad=0.02)
+        bar.set_ticks(levels[1:-1], labels=level_labels(levels[1:-1]))
+        bar.minorticks_off()
 
 
 def _title(plane: Plane, letters: int) -> str:

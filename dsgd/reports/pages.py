@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from markupsafe import Markup
 
     from dsgd.reports.figures import Figure, Frames
+    from dsgd.reports.paper_table import PaperTable
 
 Cell = str | float | int | list[float] | None
 
@@ -60,6 +61,17 @@ class Table:
         return {
             i for i, cells in columns if all(not isinstance(cell, str) or NUMERAL.fullmatch(cell) for cell in cells)
         }
+
+    def _displayed(self) -> PaperTable:
+        from dsgd.reports.paper_table import plain_table
+
+        return plain_table(self.columns, self.rows, [self.caption])
+
+    def _repr_html_(self) -> str:
+        return self._displayed()._html(self.title)
+
+    def __repr__(self) -> str:
+        return self._displayed()._text(self.title)
 
 
 @cache

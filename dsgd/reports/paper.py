@@ -9,7 +9,7 @@ from itertools import pairwise
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from dsgd.errors import InputError
+from dsgd.errors import InputError, KnobError
 from dsgd.reports.digits import PLAIN, Unit
 from dsgd.reports.figures import INK, STYLE, Figure, rendered
 from dsgd.reports.formatting import symbols, without_controls
@@ -115,7 +115,7 @@ class Panel:
 
     If `ticks` are names, the values of x count them from 0, and the series are points with error bars. If they are
     numbers, the x-axis is labelled there alone. The ticks of x and y count in `units`, while the series stay as they
-    are. `incomplete` names the curves that lack runs, with their counts, for a line above the figure. Panels of one
+    are. `incomplete` names the curves that lack runs, with their counts, for a line of `caveats`. Panels of one
     `group` have the same y-axis. `place` is the row and column in a grid; by default panels stand side by side.
     `over_setting` draws single runs as points. `far` has the seeds that are far from the others, for the same line.
     """
@@ -156,6 +156,8 @@ def drawn(
     width: float | None = None,
     height: float | None = None,
     labels: Mapping[str, str] | None = None,
+    ax: object = None,
+    notes: Sequence[str] = (),
 ) -> Drawing:
     """Draw the panels with one legend below them, or two if colours and dashes have their own meanings.
 
@@ -164,6 +166,8 @@ def drawn(
         width: Inches of the whole figure; by default one column, or both for panels in groups.
         height: Inches; by default three quarters of a panel's width, and the legend.
         labels: Other texts for labels of axes and curves, and for names on the x-axis.
+        ax: The user's axes, one per panel. Their figure keeps its size and style, and the first gets the legend.
+        notes: Lines above the figure. Of the `explanations`, only those with a label are added.
 
     Returns:
         The matplotlib figure, to be changed or saved; `save` saves it with fonts that venues accept.
@@ -185,6 +189,14 @@ def drawn(
         | {"label": guarded(renamed(label, labels))}
         for place, label in enumerate(curves)
     }
+    has_legend = len(curves) > 1 or any(_remarked(label)[1] for label in curves)
+    if ax is not None:
+        every = given_axes(ax, len(panels))
+        _fill_all(every, panels, labels, styles)
+        if has_legend:
+            add_legend(every[0], distinct_entries(every), fontsize="small")
+        return root_figure(every[0])
+
     with mpl.rc_context():
         mpl.rcdefaults()
         settings: Any = mpl.rcParams
@@ -192,9 +204,7 @@ def drawn(
         drawing = Drawing(figsize=(width, 1.0), layout="constrained")
         FigureCanvasAgg(drawing)
         grid = drawing.add_gridspec(rows, columns)
-        for place, panel in zip(places, panels, strict=True):
-            _fill(drawing.add_subplot(grid[place]), panel, labels, styles)
-        _join_groups(drawing.axes, panels)
+        _fill_all([drawing.add_subplot(grid[place]) for place in places], panels, labels, styles)
         at = dict(zip(places, panels, strict=True))
         for axes, ((row, column), panel) in zip(drawing.axes, at.items(), strict=True):
             # A column of panels needs its title only at the top, and its x-label only at the bottom.
@@ -202,21 +212,17 @@ def drawn(
                 axes.set_title("")
             if (below := at.get((row + 1, column))) and below.xlabel == panel.xlabel:
                 axes.set_xlabel("")
-            limits = {name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends}
-            axes.set(**limits)
-            _set_ticks(axes, panel, labels)
-            axes.set(**limits)  # ticks at a setting's values widen the axis
         drawing.align_ylabels()
         lines = 0
         if scheme:
             lines = _add_legends(drawing, scheme, labels, panels[0].named)
-        elif len(curves) > 1 or any(_remarked(label)[1] for label in curves):
-            handles = {text: handle for axes in drawing.axes for handle, text in legend_entries(axes)}
-            across = min(len(handles), max(1, int(width / _wide([*handles]))))
-            entries = [(handle, text) for text, handle in handles.items()]
+        elif has_legend:
+            entries = distinct_entries(drawing.axes)
+            across = min(len(entries), max(1, int(width / _wide([text for _, text in entries]))))
             add_legend(drawing, entries, loc="outside lower center", ncols=across)
             lines = math.ceil(len(entries) / across)
-        if notes := _notes(panels, labels):
+        explained = " ".join(labels.get(text, "") for text in explanations(panels)).strip()
+        if notes := [*filter(None, (explained, *notes))]:
             note = "\n".join(fill(text, int(width / CHARACTER)) for text in notes)
             drawing.suptitle(note, fontsize=6.5)
             lines += len(note.splitlines())
@@ -226,8 +232,45 @@ def drawn(
     return drawing
 
 
+def given_axes(ax: object, panels: int) -> list[Axes]:
+    """Return the axes of the argument `ax` as a flat list. Raise KnobError unless there is one for each panel."""
+    import numpy as np
+    from matplotlib.axes import Axes
+
+    every = [*np.array(ax, dtype=object).flat]
+    if not all(isinstance(axes, Axes) for axes in every):
+        raise KnobError("ax", f"got a {type(ax).__name__}; expected matplotlib axes, or a sequence of them")
+    if len(every) != panels:
+        raise KnobError("ax", f"got {len(every)} axes; expected {panels}, one per panel: plt.subplots(1, {panels})")
+    return every
+
+
+def root_figure(axes: Axes) -> Drawing:
+    """Return the whole figure of axes, which may lie in a subfigure."""
+    return axes.figure.figure
+
+
+def distinct_entries(every: Sequence[Axes]) -> list[tuple[Artist, str]]:
+    """Return the entries of one legend for several axes."""
+    handles = {text: handle for axes in every for handle, text in legend_entries(axes)}
+    return [(handle, text) for text, handle in handles.items()]
+
+
+def _fill_all(
+    every: Sequence[Axes], panels: Sequence[Panel], labels: Mapping[str, str], styles: Mapping[str, dict[str, Any]]
+) -> None:
+    for axes, panel in zip(every, panels, strict=True):
+        _fill(axes, panel, labels, styles)
+    _join_groups(every, panels)
+    for axes, panel in zip(every, panels, strict=True):
+        limits = {name: ends for name, ends in zip(("xlim", "ylim"), panel.limits, strict=True) if ends}
+        axes.set(**limits)
+        _set_ticks(axes, panel, labels)
+        axes.set(**limits)  # ticks at a setting's values widen the axis
+
+
 def explanations(panels: Sequence[Panel]) -> list[str]:
-    """Return the sentences on single runs and on cut bands that the figure needs. Labels can replace them."""
+    """Return the sentences on single runs and on cut bands for the figure's caption."""
     runs = runs_note(*(panel.series for panel in panels), joined=not panels[0].over_setting)
     found = [runs] if runs else []
     if any(map(_log_floor, panels)):
@@ -235,9 +278,9 @@ def explanations(panels: Sequence[Panel]) -> list[str]:
     return found
 
 
-def _notes(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
-    """Return the lines above the figure."""
-    notes = [" ".join(labels.get(text, text) for text in explanations(panels)).strip()]
+def caveats(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
+    """Return a line on the runs that means leave out, unless the legend counts them, and one on far seeds."""
+    notes = []
     if short := dict.fromkeys(renamed(text, labels) for panel in panels for text in panel.incomplete):
         notes.append(f"Runs that count: {'; '.join(short)}")
 
@@ -253,7 +296,7 @@ def _notes(panels: Sequence[Panel], labels: Mapping[str, str]) -> list[str]:
         named.append(f"{len(far) - MOST_FAR} more")
     if named and (opening := labels.get(FAR, FAR)):
         notes.append(f"{opening}: {'; '.join(named)}")
-    return [note for note in notes if note]
+    return notes
 
 
 def draw_for_page(panels: Sequence[Panel], title: str, caption: str, explained: Sequence[str] = ()) -> Figure:
@@ -266,9 +309,10 @@ def draw_for_page(panels: Sequence[Panel], title: str, caption: str, explained: 
     columns = 1 + max(panel.place[1] for panel in panels if panel.place)
     panels = [replace(panel, series=[thinned(curve, 120) for curve in panel.series]) for panel in panels]
     style: Any = PRINTED | {"svg.fonttype": "none"}
-    in_caption = dict.fromkeys([runs_note(*(panel.series for panel in panels)), *explained], "")
+    in_caption = [runs_note(*(panel.series for panel in panels)), *explained]
+    notes = [text for text in explanations(panels) if text not in in_caption] + caveats(panels, {})
     with mpl.rc_context(style):
-        return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), labels=in_caption), title, caption.strip())
+        return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), notes=notes), title, caption.strip())
 
 
 def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
@@ -289,14 +333,16 @@ def _join_groups(every: Sequence[Axes], panels: Sequence[Panel]) -> None:
         filled = [axes for axes in rows if math.isfinite(axes.dataLim.y0)] or [first]
         limits = [limit for axes in filled for limit in axes.get_ylim()]
         for before, axes in pairwise(rows):
-            axes.sharey(first)
+            if len(axes.get_shared_y_axes().get_siblings(axes)) == 1:  # the user's axes may share one already
+                axes.sharey(first)
             if rows[axes] == rows[before]:
                 axes.set_ylabel("")
                 axes.tick_params(which="both", labelleft=False)
         for axes in rows.keys() - filled:
             axes.set_xlim(filled[0].get_xlim())
             axes.text(0.5, 0.5, "no values", ha="center", transform=axes.transAxes)
-        first.set_ylim(min(limits), max(limits))
+        for axes in rows:
+            axes.set_ylim(min(limits), max(limits))
 
 
 def _remarked(text: str) -> tuple[str, str]:

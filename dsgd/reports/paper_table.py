@@ -1,4 +1,4 @@
-"""A table for a paper, and its forms: LaTeX, Markdown, CSV and aligned text."""
+"""A table for a paper, and its forms: LaTeX, Markdown, CSV, HTML and aligned text."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
+from dsgd.reports.display import MOST_ROWS, element, next_html, next_lines
 from dsgd.reports.export import csv_text
 from dsgd.reports.formatting import plain, without_controls
+from dsgd.reports.pages import Cell, number
 from dsgd.reports.paper import check_ending
 from dsgd.storage.files import write_atomically
 
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 ENDINGS = (".tex", ".md", ".csv")
+NEXT = ("print(table)", 'table.save("table.tex")')
 FAR_NOTE = "(seed k: x): far from the other seeds; counts in the mean."
 SPECIAL = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "±": r"$\pm$", "−": "$-$"}
 SPECIAL |= {sign: f"\\{sign}" for sign in "&%$#_{}"}
@@ -153,6 +156,37 @@ class PaperTable:
         check_ending(file := Path(path), ENDINGS)
         write_atomically(file, {".tex": self.latex, ".md": self.markdown, ".csv": self.csv}[file.suffix.lower()]())
 
+    def _html(self, title: str = "", calls: Sequence[str] = ()) -> str:
+        """Return the table for a notebook, between a title and the next calls."""
+        head = ""
+        for level in range(len(self.heads[0])):
+            cells = []
+            for text, count in self._spans(level):
+                spanning = f'colspan="{count}" style="text-align: center"' if count > 1 else ""
+                cells.append(element("th", text, spanning))
+            head += f"<tr>{''.join(cells)}</tr>"
+        body = "".join(f"<tr>{''.join(map(_in_html, row))}</tr>" for row in self.entries)
+        opening = element("p", title) if title else ""
+        notes = element("small", " ".join(self._notes("Bold")))
+        return f"{opening}<table><thead>{head}</thead><tbody>{body}</tbody></table><p>{notes}</p>{next_html(calls)}"
+
+    def _text(self, title: str = "", calls: Sequence[str] = ()) -> str:
+        """Return the table for a terminal, between a title and the next calls."""
+        return "\n".join(filter(None, [one_line(title), str(self).rstrip(), *next_lines(calls)]))
+
+    def _shortened(self) -> PaperTable:
+        """Return the first rows of a long table, with a note that says so."""
+        if len(self.entries) <= MOST_ROWS:
+            return self
+        note = f"The first {MOST_ROWS} of {len(self.entries):,} rows."
+        return replace(self, entries=self.entries[:MOST_ROWS], notes=[note, *self.notes])
+
+    def _repr_html_(self) -> str:
+        return self._shortened()._html(calls=NEXT)
+
+    def __repr__(self) -> str:
+        return self._shortened()._text(calls=NEXT)
+
     def __str__(self) -> str:
         levels = (self._spans(level) for level in range(len(self.heads[0])))
         heads = [[cell for text, count in spans for cell in (text, *[""] * (count - 1))] for spans in levels]
@@ -192,6 +226,16 @@ class PaperTable:
             rules += [rf"\cmidrule(lr){{{first}-{first + count - 1}}}"] if text else []
             first += count
         return [" & ".join(cells) + r" \\", " ".join(rules)]
+
+
+def plain_table(heads: Sequence[str], rows: Sequence[Sequence[Cell]], notes: Sequence[str] = ()) -> PaperTable:
+    """Return a table of texts and numbers, with one line of heads."""
+    entries = [[Entry(number(cell)) for cell in row] for row in rows]
+    return PaperTable([(head,) for head in heads or [""]], entries, notes)
+
+
+def _in_html(entry: Entry) -> str:
+    return element("td", entry.marked(entry.text, "%s"), 'style="font-weight: bold"' if entry.best else "")
 
 
 def _exact(number: float | None) -> str:

@@ -10,7 +10,7 @@ import numpy as np
 
 from dsgd.reports.figures import INK
 from dsgd.reports.models import SCALE, SCALE_NOTES, MeasuredRun, curve_panels, groups_of, with_twin_label
-from dsgd.reports.paper import COLUMN, PAGE, Panel, drawn
+from dsgd.reports.paper import COLUMN, PAGE, Panel, drawn, given_axes
 from dsgd.reports.plots import Series
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def quadrature_in(run: MeasuredRun, model: str) -> tuple[np.ndarray, np.ndarray]
 
 
 def draw_spectra(
-    runs: Sequence[MeasuredRun], width: float | None = None, labels: Mapping[str, str] | None = None
+    runs: Sequence[MeasuredRun], width: float | None = None, labels: Mapping[str, str] | None = None, ax: object = None
 ) -> Drawing | None:
     """Draw the models of these runs; return None if none has a spectrum. `width` is in inches."""
     rules = [quadrature_in(run, model) for run in runs for model in run.models]
@@ -70,11 +70,13 @@ def draw_spectra(
 
     empty = Panel(f"Hessian eigenvalue ({SCALE})", "density", [], "y", limits=((at[0], at[-1]), (bottom, top)))
     panels = curve_panels(runs, empty, curve)
-    drawing = drawn(panels, width or (PAGE if len(panels) > 1 else COLUMN), labels=with_twin_label(labels))
+    drawing = drawn(panels, width or (PAGE if len(panels) > 1 else COLUMN), labels=with_twin_label(labels), ax=ax)
 
-    for axes, members in zip(drawing.axes, groups_of(runs).values(), strict=True):
+    every = drawing.axes if ax is None else given_axes(ax, len(panels))
+    for axes, members in zip(every, groups_of(runs).values(), strict=True):
         _mark_largest(axes, [quadrature_in(one.run, one.model)[0].max(initial=-math.inf) for one in members])
-    for legend in drawing.legends:
+    legends = drawing.legends if ax is None else [every[0].get_legend()]
+    for legend in filter(None, legends):
         for handle in legend.get_lines():
             handle.set_marker("")
     return drawing
@@ -84,7 +86,7 @@ def _mark_largest(axes: Axes, eigenvalues: Sequence[float]) -> None:
     """Mark each curve's largest eigenvalue on the axis, and list the values in the corner that outliers leave free."""
     style: dict[str, Any] = {"transform": axes.transAxes, "fontsize": 7, "ha": "right", "va": "top"}
     axes.text(1, 1, "▲ largest eigenvalue", color=INK, **style)
-    for number, (line, eigenvalue) in enumerate(zip([*axes.lines], eigenvalues, strict=True)):
+    for number, (line, eigenvalue) in enumerate(zip(axes.lines[-len(eigenvalues) :], eigenvalues, strict=True)):
         line.set(marker="", linewidth=0.9)
         if not math.isfinite(eigenvalue):
             continue

@@ -22,7 +22,9 @@ from dsgd.storage.run_record import read_record
 from dsgd.study.analysis.figure import finished_figure
 from dsgd.study.analysis.first_seeds import first_seeds, labelled, of_equivalence
 from dsgd.study.analysis.one_run import load
+from dsgd.study.analysis.outcomes import diverged
 from dsgd.study.analysis.results import Results
+from dsgd.study.equivalence.found import Found
 from dsgd.study.run_store import holds_runs
 from dsgd.training.engine.evaluation.finished_run import Progress, counting, current_device
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot
@@ -33,9 +35,10 @@ from dsgd.training.settings.registry import name_of
 
 if TYPE_CHECKING:
     import torch
-    from matplotlib.figure import Figure
 
-Source = Result | Results | str | Path
+    from dsgd.study.analysis.figure import Plotted
+
+Source = Result | Results | Found | str | Path
 Runs = Source | Sequence[Source] | Mapping[str, Source]
 SAM_TWINS = {"rotated", "average_direction_sam"}
 
@@ -72,13 +75,14 @@ def plot_landscapes(
     width: float | None = None,
     labels: Mapping[str, str] | None = None,
     device: str | torch.device | None = None,
+    ax: Plotted | None = None,
     **loading: Any,
-) -> Figure:
+) -> Plotted:
     """Draw the loss landscapes of finished runs and their twins on shared levels and axes, as `dsgd landscape` does.
 
     Args:
-        runs: A result or a folder, a list of them, or a mapping from their titles to them. The results of `dsgd.sweep`,
-            or the folder of a sweep or an equivalence, stand for the first seed of each setting.
+        runs: A result or a folder, a list of them, or a mapping from their titles to them. The results of `dsgd.sweep`
+            and `dsgd.equivalence`, or their folders, stand for the first seed of each setting.
         out: A .pdf, .svg or .png file for the figure.
         kind: The directions: random, eigenvectors or replicas.
         surface: Draw surfaces in place of contours.
@@ -89,6 +93,7 @@ def plot_landscapes(
         width: Inches of the whole figure.
         labels: Other texts for the names of runs and models.
         device: The torch device to compute on, such as "cuda".
+        ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
         loading: The arguments of `dsgd.load` for folders: `model`, `data`, `loss`, `plugins`, and settings that select
             runs, such as `seed=1`.
 
@@ -98,9 +103,9 @@ def plot_landscapes(
     metric = Landscape(kind, points=points, reach=reach, examples=examples)
     _check_out(out)
     measured = measure_runs(_finished_runs(runs, device, loading), metric, twins)
-    drawing = draw_landscapes(measured, kind, surface, width, labels)
+    drawing = draw_landscapes(measured, kind, surface, width, labels, ax)
     assert drawing is not None
-    return finished_figure(drawing, out)
+    return finished_figure(drawing, out, ax)
 
 
 def plot_spectra(
@@ -114,8 +119,9 @@ def plot_spectra(
     width: float | None = None,
     labels: Mapping[str, str] | None = None,
     device: str | torch.device | None = None,
+    ax: Plotted | None = None,
     **loading: Any,
-) -> Figure:
+) -> Plotted:
     """Draw the spectral densities of the Hessians of finished runs and their twins, as `dsgd spectrum` does.
 
     `products` are the Lanczos steps for each of the random `probes`. The other arguments are those of
@@ -127,9 +133,9 @@ def plot_spectra(
     metric = SpectralDensity(examples, products, probes)
     _check_out(out)
     measured = measure_runs(_finished_runs(runs, device, loading), metric, twins)
-    drawing = draw_spectra(measured, width, labels)
+    drawing = draw_spectra(measured, width, labels, ax)
     assert drawing is not None
-    return finished_figure(drawing, out)
+    return finished_figure(drawing, out, ax)
 
 
 def measure_runs(
@@ -252,9 +258,11 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         titles = [""] * len(given)
     for one in given or [given]:
         if not isinstance(one, Source):
-            wanted = "the result of dsgd.train or dsgd.sweep, or a folder such as an equivalence's `found.folder`"
+            wanted = "the result of dsgd.train, dsgd.sweep or dsgd.equivalence, or a folder"
             raise bad_value("runs", type(one).__name__, wanted)
-    if settings and not any(holds_runs(Path(one)) for one in given if isinstance(one, str | Path)):
+    given = [one._trained_runs() if isinstance(one, Found) else one for one in given]
+    has_results = any(isinstance(one, Results) for one in given)
+    if settings and not has_results and not any(holds_runs(Path(one)) for one in given if isinstance(one, str | Path)):
         wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
         raise ConfigError(f"{next(iter(settings))}: got it for single runs; expected {wanted}")
 
@@ -265,9 +273,9 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         try:
             run = result._run_for_metrics()
         except InputError as error:
-            if not str(error).startswith("run: missing"):
+            if result.run is not None:
                 raise
-            raise InputError(f"{error}. This function takes the same keyword arguments") from None
+            raise InputError(f"{error}. This function takes the same keyword arguments as dsgd.load") from None
 
         def replicas() -> tuple[Run, Snapshot]:
             return run, finished_snapshot(run, result.params, result._steps(), device, result.model_record)
@@ -280,10 +288,14 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
             default = one.folder.name if one.folder else f"run {number}"
             found.append(of_result(title or (default if len(given) > 1 else ""), one))
         elif isinstance(one, Results):
+            one = one.select(**settings)
             if any(key not in one._recorded for key in one):
                 raise KnobError("runs", "got results without folders; expected those of dsgd.sweep or dsgd.load_runs")
             known = dict(one._recorded.values())
-            for label, path, _ in labelled({key: read_record(one._recorded[key][0]) for key in one}, title):
+            records = {key: read_record(one._recorded[key][0]) for key in one if not diverged(one[key])}
+            if not records:
+                raise KnobError("runs", "got only runs that diverged; expected a trained model")
+            for label, path, _ in labelled(records, title):
                 found.append(
                     of_result(label, load(path, **code) if known[path] is None else result_in(path, known[path]))
                 )

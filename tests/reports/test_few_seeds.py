@@ -138,14 +138,14 @@ def test_thinning_keeps_the_runs_beside_their_mean():
 @pytest.mark.parametrize("x", ["step", "bytes", "seconds"])
 def test_single_runs_replace_the_interval(x):
     found = results(ring=ONE_FAILED)
-    figure = found.plot(x=x, percent=True)
+    with pytest.warns(UserWarning, match=r"Far from the other seeds: seed 7 of ring \(test accuracy 34.8 %\)"):
+        figure = found.plot(x=x, percent=True)
     (axes,) = figure.axes
     assert [line[-1] for line in thin_lines(axes)] == pytest.approx([76.3, 34.8, 79.9])
     assert within(axes, np.ravel(thin_lines(axes)))
     assert not band_ends(axes)
     assert len(axes.lines) == 1
-    said = " ".join(figure.get_suptitle().split())
-    assert said == "Thin lines are single runs. Far from the other seeds: seed 7 of ring (test accuracy 34.8 %)"
+    assert not figure.get_suptitle()
 
 
 @pytest.mark.slow
@@ -160,17 +160,17 @@ def test_over_a_setting_the_single_runs_are_points():
     (axes,) = found.plot(x="n").axes
     assert sorted(small_points(axes)) == pytest.approx(sorted([*AGREEING.values()] * 8))
     assert not thin_lines(axes)
-    figure = results(ring=ONE_FAILED, star=AGREEING).plot(x="graph")
+    with pytest.warns(UserWarning, match="seed 7 of ring"):
+        figure = results(ring=ONE_FAILED, star=AGREEING).plot(x="graph")
     assert sorted(small_points(figure.axes[0])) == pytest.approx(sorted([*ONE_FAILED.values(), *AGREEING.values()]))
-    assert "seed 7 of ring" in figure.get_suptitle()
 
 
 @pytest.mark.slow
 def test_many_curves_keep_the_last_value_of_each_run():
-    figure = results(**dict.fromkeys("abcdefg", AGREEING)).plot()
+    figure = results(**dict.fromkeys("abcdefg", AGREEING)).plot(labels={"Small points are single runs.": "Seeds"})
     assert small_points(figure.axes[0]) == pytest.approx([*AGREEING.values()] * 7)
     assert not thin_lines(figure.axes[0])
-    assert figure.get_suptitle() == "Small points are single runs."
+    assert figure.get_suptitle() == "Seeds"
 
 
 @pytest.mark.slow
@@ -181,7 +181,6 @@ def test_a_requested_interval_lies_whole_within_the_axes(log):
     assert min(band_ends(axes)) == pytest.approx(t_interval([*ONE_FAILED.values()]).lo / 5)
     assert within(axes, band_ends(axes))
     assert len(thin_lines(axes)) == 3
-    assert "▽" not in figure.get_suptitle()
 
 
 @pytest.mark.slow
@@ -190,7 +189,7 @@ def test_an_interval_that_reaches_zero_ends_at_a_mark_within_a_logarithmic_axis(
     (axes,) = figure.axes
     assert within(axes, band_ends(axes))
     assert small_points(axes) == [min(band_ends(axes))] * len(STEPS)
-    assert "▽" in figure.get_suptitle()
+    assert not figure.get_suptitle()
 
 
 def test_without_a_band_there_is_the_mean_alone():

@@ -168,7 +168,8 @@ def test_a_setting_without_a_look_is_pooled_only_if_asked(found):
 def test_a_curve_whose_runs_all_diverged_is_named():
     found = Results({Key(lr=1): [{"step": 5, "loss": 2.0}], Key(lr=9): [{"step": 3, "diverged": 1.0}]})
     assert [one.label for one in panel(found, "loss").series] == ["lr = 1", "lr = 9 (diverged)"]
-    assert found.plot("loss", hue="lr").get_suptitle() == "Runs that count: lr = 9 (diverged)"
+    with pytest.warns(UserWarning, match=r"Runs that count: lr = 9 \(diverged\)"):
+        found.plot("loss", hue="lr")
 
 
 def test_col_and_row_give_each_value_a_panel(found):
@@ -185,12 +186,12 @@ def test_col_and_row_give_each_value_a_panel(found):
 def test_panels_share_colours_legend_and_limits_although_runs_are_missing(found):
     runs = {key: rows for key, rows in found.items() if not key.fits({"graph": "ring", "n": 8})}
     runs[Key(graph="star", n=8, seed=0)] = [{"step": 3, "diverged": 1.0}]
-    drawing = Results(runs).plot("loss", col="n", xlim=(5, 15), ylim=(2, None))
+    with pytest.warns(UserWarning, match=r"n = 8, star \(2 of 3\)"):
+        drawing = Results(runs).plot("loss", col="n", xlim=(5, 15), ylim=(2, None))
     (left, right), (legend,) = drawing.axes, drawing.legends
     assert [text.get_text() for text in legend.get_texts()] == ["ring", "star"]
     assert right.lines[0].get_color() == left.lines[1].get_color() != left.lines[0].get_color()
     assert (right.get_xlim(), right.get_ylim()) == ((5, 15), (2, left.get_ylim()[1]))
-    assert "n = 8, star (2 of 3)" in drawing.get_suptitle()
 
 
 def test_a_rate_tuned_for_each_panel_splits_no_curve(found):

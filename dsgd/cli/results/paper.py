@@ -44,7 +44,7 @@ def plotted(
     Raises:
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
     """
-    from dsgd.reports.paper import ENDINGS, FAR, check_ending, drawn, explanations, save
+    from dsgd.reports.paper import ENDINGS, FAR, caveats, check_ending, drawn, explanations, save
     from dsgd.study.analysis.arms import arms_of
     from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, setting_on_x, swept_settings
 
@@ -85,6 +85,8 @@ def plotted(
         )
     if against_setting and (lacking := sum(one.get(against_setting) is None for one in arms_of(found).settings)):
         warnings.warn(f"x: got {x!r}, which {lacking} of {len(found)} runs lack; dsgd table shows all", stacklevel=1)
+    for caveat in caveats(parts, {FAR: ""}):  # far seeds get longer warnings
+        warnings.warn(caveat, stacklevel=1)
     for part in parts:
         for far in part.far:
             warnings.warn(far.seed.sentence(far.where, far.unit.after(part.ylabel), far.unit.size), stacklevel=1)

@@ -28,6 +28,7 @@ from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
 from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
 from dsgd.study.analysis.results import Results
+from dsgd.study.analysis.tuning_scores import tuning_table
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -86,6 +87,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
         found.warnings = [*found.warnings, *means.far_seeds]
         if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
             found.exported = [_exported("Final values", last), _exported("Selected models", means)]
+    if len(reading.folders) == 1:
+        found.tuning = tuning_table(reading.folders[0][0])
     records = {key: reading.records[path] for key, (path, _) in finished._recorded.items()}
     found.geometry = geometry_figures(lowest_seeds({key: one for key, one in records.items() if one.status == "ok"}))
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]

@@ -12,6 +12,7 @@ from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.arms import unset, value_text
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.study.analysis.outcomes import diverged
+from dsgd.study.analysis.per_node import NODE, NodeHistories, as_runs
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -48,6 +49,15 @@ def curves_frame(results: Mapping[Key, History], selections: Sequence[Selection]
         frame["is_best"] = [row["step"] == selections[run].step for run, row in rows]
     if any(one.private and one.active for one in selections):
         frame[FULL_EPSILON] = pd.Series([selections[run].epsilon for run, _ in rows], dtype=float)
+    return frame
+
+
+def nodes_frame(nodes: NodeHistories, selections: Mapping[Key, Selection]) -> pd.DataFrame:
+    """Return the frame of `curves_frame` with a row for each node."""
+    runs = as_runs(nodes)
+    owners = {key: key.without([NODE]) for key in runs}
+    frame = curves_frame(runs, [selections[owner] for owner in owners.values()])
+    frame["run"] = frame["run"].map({str(key): str(owner) for key, owner in owners.items()})
     return frame
 
 

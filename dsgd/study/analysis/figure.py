@@ -2,22 +2,33 @@
 
 from __future__ import annotations
 
+import warnings
+from dataclasses import replace
 from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.reports.paper import drawn, save
+from dsgd.errors import bad_value
+from dsgd.reports.measurements import AUTO
+from dsgd.reports.paper import Panel, caveats, drawn, save
+from dsgd.reports.plots import MOST_NAMED
+from dsgd.study.analysis.arms import listed
 from dsgd.study.analysis.panels import Look, panels
+from dsgd.study.analysis.per_node import NODE, NODE_COLUMNS, NodeHistories, as_runs
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from matplotlib.figure import Figure
+    from typing_extensions import TypeVar
 
     from dsgd.study.analysis.arms import Networks
     from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.keys import Key
+
+    # The return value of a plot: the argument `ax` if it is given, and else a new figure.
+    Plotted = TypeVar("Plotted", default=Figure)
 
 
 def plot(
@@ -29,16 +40,46 @@ def plot(
     height: float | None = None,
     labels: Mapping[str, str] | None = None,
     networks: Networks = dict,
+    ax: object = None,
+    nodes: Callable[[], NodeHistories] = dict,
     **look: Any,
-) -> Figure:
+) -> Any:
     """Draw the runs, and save the figure if `out` is given. `Results.plot` explains the options."""
-    return finished_figure(drawn(panels(results, columns, x, Look(**look), networks), width, height, labels), out)
+    if any(str(column) in NODE_COLUMNS for column in columns):
+        parts = _node_panels(nodes(), columns, x, Look(**look), networks)
+    else:
+        parts = panels(results, columns, x, Look(**look), networks)
+    for caveat in caveats(parts, labels or {}):
+        warnings.warn(caveat, stacklevel=4)
+    return finished_figure(drawn(parts, width, height, labels, ax), out, ax)
 
 
-def finished_figure(figure: Figure, out: str | Path | None) -> Figure:
-    """Save the figure if `out` is given, and let notebooks display it."""
+def _node_panels(nodes: NodeHistories, columns: Sequence[str], x: str, look: Look, networks: Networks) -> list[Panel]:
+    """Return a curve for each node of a single run; of many nodes or runs, the nodes' mean and range."""
+    for column in columns:
+        if column not in NODE_COLUMNS:
+            raise bad_value("columns", column, "only columns per node in one call; ax= puts others beside them")
+    runs = as_runs(nodes)
+    is_separated = x == NODE or any(NODE in listed(names) for names in (look.hue, look.style, look.col, look.row))
+    if not is_separated and (len(nodes) > 1 or len(runs) > MOST_NAMED):
+        # Nodes are not independent, so their mean gets no confidence interval by default.
+        look = replace(look, over=[*listed(look.over), NODE], band="range" if look.band == AUTO else look.band)
+
+    def node_networks() -> dict[Key, str]:
+        names = networks()
+        return {key: names.get(key.without([NODE]), "") for key in runs}
+
+    parts = panels(runs, [NODE_COLUMNS[column] for column in columns], x, look, node_networks)
+    return [replace(part, far=()) for part in parts]
+
+
+def finished_figure(figure: Figure, out: str | Path | None, ax: object = None) -> Any:
+    """Save the figure if `out` is given. Return `ax` if it is given, and else the figure, which notebooks display."""
     if out is not None:
         save(figure, Path(out))
+    if ax is not None:  # pyplot shows the user's figure, and a notebook would show a returned one again
+        return ax
+    figure.set_facecolor("white")  # for dark themes
     # By itself, Jupyter displays a matplotlib figure only after pyplot has drawn one.
     vars(figure)["_repr_png_"] = partial(_notebook_png, figure)
     return figure

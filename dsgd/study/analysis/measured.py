@@ -9,12 +9,16 @@ from statistics import fmean, median
 from typing import Any
 
 from dsgd.errors import InputError
-from dsgd.quantities import Quantity
+from dsgd.quantities import Quantity, number_in
+from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.reports.plots import Series
 from dsgd.statistics import mean_over_seeds, shown
+from dsgd.study.analysis.arms import SEED, value_text
 from dsgd.study.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
+
+NEXT = ("measured.mean", "measured.values")
 
 
 @dataclass(frozen=True)
@@ -145,6 +149,27 @@ class Measured:
     def __str__(self) -> str:
         """Format the mean with Student's 95 % interval."""
         return self._shown("ci")
+
+    def __repr__(self) -> str:
+        return self._overview()._text(calls=NEXT)
+
+    def _repr_html_(self) -> str:
+        return self._overview()._html(calls=NEXT)
+
+    def _overview(self) -> PaperTable:
+        """Return the mean over seeds for each combination of the other settings."""
+        groups: dict[Key, dict[Key, float | None]] = {}
+        for key, value in self.values.items():
+            groups.setdefault(key.without([SEED]), {})[key] = value
+        names = dict.fromkeys(name for key in groups for name, _ in key.shown)
+        rows = []
+        for key, values in groups.items():
+            seeds = replace(self, values={run: number_in(value) for run, value in values.items()})
+            count = len(seeds.available)
+            runs = str(count) if count == len(values) else f"{count} of {len(values)}"
+            settings = [value_text(dict(key.shown).get(name)) for name in names]
+            rows.append([*settings, runs, str(seeds) if count else None])
+        return plain_table([*names, "runs", "mean [95 % confidence interval]"], rows)._shortened()
 
     def _shown(self, method: str) -> str:
         found = mean_over_seeds(self.values.values(), method).interval

@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
-from dsgd.quantities import BEST, FULL_EPSILON, LOWER, Quantity, number_in
+from dsgd.quantities import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, Quantity, number_in
 from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.far_seeds import FarSeed, far_seed
 from dsgd.reports.measurements import in_words
 from dsgd.reports.selection import AT_BEST
-from dsgd.targets import Target, check_measured, quantity_in
+from dsgd.targets import SECONDS, Target, check_measured, quantity_in
 from dsgd.targets import column_of as column_of
 
 if TYPE_CHECKING:
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
 
 WHOSE = {"_mean_model": "", "_replicas_mean": " of replicas", "_replicas_worst": " of the worst replica"}
+NO_METRICS = (*BESIDE_METRICS, "epoch", "lr", "bytes_sent", SECONDS)
+MOST_SHOWN = 3  # columns of a display
 TARGET = re.compile(r"(\S+) +until +([^\s<>=]+) *([<>])= *(-?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?) *(%?)")
 
 
@@ -129,8 +131,20 @@ def in_print(column: str) -> str:
 
 
 def main_column(runs: Collection[History]) -> str:
-    """Return the column that most readers look at first: the mean model's accuracy, or else its loss."""
-    return next((name for name in MAIN if any(name in row for rows in runs for row in rows)), MAIN[0])
+    """Return the column that most readers look at first: the mean model's accuracy, its loss, or another metric."""
+    main = next((name for name in MAIN if any(name in row for rows in runs for row in rows)), None)
+    return main or next(iter(measured_columns(runs)), MAIN[0])
+
+
+def measured_columns(runs: Collection[History]) -> list[str]:
+    """Return a few metrics that have numbers: the main ones and the consensus distance, or else the first ones."""
+    names: dict[str, None] = {}
+    for rows in runs:
+        for row in rows:
+            names |= {name: None for name in row if name not in names and number_in(row[name]) is not None}
+    if main := [name for name in MAIN if name in names]:
+        return [name for name in (*main[: MOST_SHOWN - 1], "consensus_distance") if name in names]
+    return [name for name in names if name not in NO_METRICS][:MOST_SHOWN]
 
 
 def check_columns(runs: Collection[History], columns: Sequence[str]) -> None:

@@ -10,15 +10,18 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.diagnosis import Symptom, diagnose_folder
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import FULL_EPSILON
+from dsgd.reports.display import element
 from dsgd.reports.figures import Figure
 from dsgd.reports.measurements import AUTO, mean_curve, means_caption
 from dsgd.reports.pages import Table
@@ -39,17 +42,18 @@ from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.outcomes import diverged as has_diverged
-from dsgd.study.analysis.outcomes import names_epochs
+from dsgd.study.analysis.outcomes import measured_columns, names_epochs
+from dsgd.study.analysis.per_node import NodeHistories, node_histories
 from dsgd.study.analysis.selections import read_selection
 from dsgd.targets import column_hint, column_of, quantity_in, target_of
 from dsgd.training.settings.guessed_calls import hints_calls
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
-    from matplotlib.figure import Figure as Drawing
 
     from dsgd.reports.paper_table import PaperTable
     from dsgd.study.analysis.costs import Targets
+    from dsgd.study.analysis.figure import Plotted
     from dsgd.study.analysis.to_target import Arrivals
     from dsgd.training.engine.loop import Result
     from dsgd.training.run import Run
@@ -256,6 +260,30 @@ class Results(Mapping[Key, History]):
         return len(self._histories)
 
     def __repr__(self) -> str:
+        if overview := self._overview():
+            return overview._text(self._title(), self._next_calls())
+        return self._title()
+
+    def _repr_html_(self) -> str:
+        if overview := self._overview():
+            return overview._html(self._title(), self._next_calls())
+        return element("p", self._title())
+
+    def _overview(self) -> PaperTable | None:
+        """Return the main final values, with marks in place of warnings; None if they make no table."""
+        with suppress(OSError, ValueError), filtered_warnings("ignore"):
+            if columns := measured_columns(self.values()):
+                return self.tabulate(*self._reported(columns), percent=True, flag=True)._shortened()
+        return None
+
+    def _next_calls(self) -> list[str]:
+        column = measured_columns(self.values())[0]
+        return ["results.plot()", "results.tabulate()", f"results.final({column!r})", "results.to_dataframe()"]
+
+    def _node_histories(self) -> NodeHistories:
+        return {key: node_histories(rows, *self._recorded.get(key, (None, None))) for key, rows in self.items()}
+
+    def _title(self) -> str:
         names = dict.fromkeys(name for key in self for name, _ in key.settings)
         return f"Results({len(self)} run{'s' * (len(self) != 1)}{' by ' * bool(names)}{', '.join(names)})"
 
@@ -380,15 +408,22 @@ class Results(Mapping[Key, History]):
         frame = pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in runs.items()])
         return frame[sorted(frame, key=is_derived)]
 
-    def to_dataframe(self) -> pd.DataFrame:
+    def to_dataframe(self, *, per_node: bool = False) -> pd.DataFrame:
         """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
 
         The columns are `run`, the settings as the sweep spelled them, `diverged`, `step`, and the metrics that are no
         lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
         With `keep_best` or early stopping, `is_best` marks the row of each run's best step.
-        """
-        from dsgd.study.analysis.data_frames import curves_frame
 
+        Args:
+            per_node: Return one row per run, node and step. This adds `node`, `node_test_accuracy`, `node_test_loss`
+                and `node_distance` (from the averaged model). Nodes that are not counted, such as Byzantine ones, have
+                no rows.
+        """
+        from dsgd.study.analysis.data_frames import curves_frame, nodes_frame
+
+        if per_node:
+            return nodes_frame(self._node_histories(), self._selections())
         return curves_frame(self, [*self._selections().values()])
 
     @hints_calls("print(results.tabulate())")
@@ -495,13 +530,15 @@ class Results(Mapping[Key, History]):
         row: Names = (),
         xlim: Limits | None = None,
         ylim: Limits | None = None,
-    ) -> Drawing:
+        ax: Plotted | None = None,
+    ) -> Plotted:
         """Plot columns side by side, for a paper. Runs that differ in the seed alone become a mean and its band.
 
         >>> found.plot(x="epoch", hue="algorithm", style="graph", percent=True, out="curves.pdf")  # doctest: +SKIP
 
         Args:
-            *columns: The columns, one panel each; by default the mean model's test accuracy.
+            *columns: The columns, one panel each; by default the mean model's test accuracy. A column per node, such
+                as "replica_test_accuracies", shows the nodes' mean and range; `hue="node"` shows each node.
             x: The horizontal axis: the step, `epoch`, `bytes`, `seconds`, another column, or a setting such as `n`. The
                 seconds are simulated, by `on` or by the runs' own networks; each network has a panel.
             out: A PDF, SVG or PNG file to write.
@@ -520,6 +557,7 @@ class Results(Mapping[Key, History]):
             row: The same for panels below each other.
             xlim: The limits of the x-axis, such as `(0, 500)`; None leaves one of them automatic.
             ylim: The same for the y-axis.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
 
         Returns:
             The matplotlib figure, whose labels and axes can be changed.
@@ -535,7 +573,9 @@ class Results(Mapping[Key, History]):
         found = found._for_plot(columns, x)
         band = AUTO if band is USUAL_BAND else band
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
-        return plot(found, columns, x, out, width, height, labels, found.networks, **vars(look))
+        return plot(
+            found, columns, x, out, width, height, labels, found.networks, ax, found._node_histories, **vars(look)
+        )
 
     @hints_calls()
     def tabulate(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms
@@ -187,7 +188,7 @@ def table(
         head, cells = blocks[number]
         blocks[number] = head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}
 
-    empty = {(line, column) for line in grid.lines for column in arms.ordered(grid.columns)} - grid.cells.keys()
+    empty = set(product(grid.lines, arms.ordered(grid.columns))) - grid.cells.keys()
     places = (
         tuple(tuple(map(dict(key.shown).get, names)) for names in (grid.rows, grid.columns))
         for key in unsupported or ()

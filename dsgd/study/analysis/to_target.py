@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom
+from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
+from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.study.analysis.arms import no_run_with, selection
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.outcomes import column_of
@@ -14,9 +16,10 @@ from dsgd.study.analysis.tabulation import Layout, table
 from dsgd.targets import Arrival, Median, Target, check_measured, median_of
 
 if TYPE_CHECKING:
-    from dsgd.reports.paper_table import PaperTable
     from dsgd.study.analysis.arms import Networks
     from dsgd.study.analysis.histories import History
+
+NEXT = ('arrivals.median("steps")', "arrivals.tabulate()")
 
 
 class Arrivals(Mapping[Key, Arrival]):
@@ -73,5 +76,19 @@ class Arrivals(Mapping[Key, Arrival]):
         options = Layout(**layout, target=str(self.target))
         return table(self._runs, costs, options, self._networks, symptoms=self._symptoms())
 
-    def __repr__(self) -> str:
+    def __str__(self) -> str:
         return str(self.tabulate())
+
+    def __repr__(self) -> str:
+        return self._overview()._text(calls=NEXT)
+
+    def _repr_html_(self) -> str:
+        return self._overview()._html(calls=NEXT)
+
+    def _overview(self) -> PaperTable:
+        """Return the medians, with marks in place of warnings, or the reason why there are none."""
+        try:
+            with filtered_warnings("ignore"):
+                return self.tabulate(flag=True)._shortened()
+        except (OSError, ValueError) as error:
+            return plain_table([str(self.target)], [], [str(error)])

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.figures import INK, Figure, canvas, rendered
-from dsgd.reports.paper import save
-from dsgd.reports.plots import add_legend, floats, legend_entries, plain_log_ticks
+from dsgd.reports.paper import distinct_entries, given_axes, root_figure, save
+from dsgd.reports.plots import add_legend, floats, plain_log_ticks
 from dsgd.study.equivalence.comparison import diverged_seeds, measure_of
 from dsgd.study.equivalence.curves import columns_for, title_of
 from dsgd.study.equivalence.figure import model_style
@@ -19,8 +20,8 @@ from dsgd.study.equivalence.tables import models_of, other_rivals, scale_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from matplotlib.artist import Artist
     from matplotlib.axes import Axes
+    from matplotlib.figure import Figure as Drawing
 
 TITLE = "Test result and sharpness of the final models"
 CAPTION = "Large marks are means, and small dots are single seeds."
@@ -30,26 +31,45 @@ WIDE = 30  # a larger factor between two means needs a logarithmic axis
 
 def comparison_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     """Draw a panel for each arm, and also save the figure as `out`, a PDF, SVG or PNG file."""
-    columns = columns_for(arms)
-    rows = math.ceil(len(arms) / columns)
-    models = models_of(arms)
-    with canvas(0.9 + 3.0 * rows, max(6.4, 3.4 * columns)) as (drawing, whole):
-        whole.remove()
-        handles: dict[str, Artist] = {}
-        for place, arm in enumerate(arms):
-            axes = drawing.add_subplot(rows, columns, place + 1)
-            _fill(axes, arm, {label: names[place] for label, names in models.items()})
-            if len(arms) > 1:
-                axes.set_title(fill(title_of(arm), 32), fontsize=10)
-            handles |= {text: handle for handle, text in legend_entries(axes)}
-        if handles:
-            entries = [(handle, text) for text, handle in handles.items()]
-            across = len(entries) if len(entries) <= 4 else 3
-            add_legend(drawing, entries, loc="outside lower center", ncols=across, columnspacing=1.0, fontsize=9)
+    with _drawing(arms) as drawing:
         figure = rendered(drawing, TITLE, f"{CAPTION} {OF_RIVALS}" if other_rivals(arms) else CAPTION)
         if out:
             save(drawing, out)
         return figure
+
+
+def draw_comparison(arms: Sequence[Arm], ax: object = None) -> Drawing:
+    """Draw the panels as a new matplotlib figure, or on the user's axes."""
+    if ax is None:
+        with _drawing(arms) as drawing:
+            return drawing
+    every = given_axes(ax, len(arms))
+    _fill_all(every, arms)
+    if entries := distinct_entries(every):
+        add_legend(every[0], entries, fontsize="small")
+    return root_figure(every[0])
+
+
+@contextmanager
+def _drawing(arms: Sequence[Arm]) -> Iterator[Drawing]:
+    """Yield the drawing while the style of pages applies."""
+    columns = columns_for(arms)
+    rows = math.ceil(len(arms) / columns)
+    with canvas(0.9 + 3.0 * rows, max(6.4, 3.4 * columns)) as (drawing, whole):
+        whole.remove()
+        _fill_all([drawing.add_subplot(rows, columns, place + 1) for place in range(len(arms))], arms)
+        if entries := distinct_entries(drawing.axes):
+            across = len(entries) if len(entries) <= 4 else 3
+            add_legend(drawing, entries, loc="outside lower center", ncols=across, columnspacing=1.0, fontsize=9)
+        yield drawing
+
+
+def _fill_all(every: Sequence[Axes], arms: Sequence[Arm]) -> None:
+    models = models_of(arms)
+    for place, (axes, arm) in enumerate(zip(every, arms, strict=True)):
+        _fill(axes, arm, {label: names[place] for label, names in models.items()})
+        if len(arms) > 1:
+            axes.set_title(fill(title_of(arm), 32), fontsize=10)
 
 
 def _fill(axes: Axes, arm: Arm, models: Mapping[str, str]) -> None:

@@ -45,8 +45,7 @@ def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
 
 def save_curves(arms: Sequence[Arm], path: Path) -> None:
     """Save the panels for a paper, without the sentences that belong in its caption."""
-    panels = panels_of(arms)
-    save(drawn(panels, labels=dict.fromkeys(explanations(panels), "")), path)
+    save(drawn(panels_of(arms)), path)
 
 
 def panels_of(arms: Sequence[Arm]) -> list[Panel]:

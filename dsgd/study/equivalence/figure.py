@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import groupby, zip_longest
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.reports.figures import COLOURS, INK, Figure, canvas, rendered
-from dsgd.reports.paper import DASHES, save
-from dsgd.reports.plots import Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
+from dsgd.reports.paper import DASHES, given_axes, root_figure, save
+from dsgd.reports.plots import MARKERS, Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, seed_values, value_of
 from dsgd.study.equivalence.tables import TERM_LABELS, has_batches, hundredths, linear_theory, models_of, setting_of
@@ -20,10 +21,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from matplotlib.axes import Axes
+    from matplotlib.figure import Figure as Drawing
 
 DOTTED: dict[str, Any] = {"color": INK, "linestyle": (0, (1, 2)), "linewidth": 1.2}
 LOWEST = -200.0  # per cent; an axis that reaches further is logarithmic below -100, or it would flatten the curves
 WIDTH, LETTERS = 9.6, 44  # inches of the figure, and the letters that fit below one of two panels
+# Each marker has one meaning. Models have `plots.MARKERS`; arms have asterisks and settings stars, with ever more rays.
+SHARE_MARKERS, TERM_MARKERS = "ph", "<>d"
+STAR, ASTERISK = 1, 2  # matplotlib's numbers
 
 
 class Point(NamedTuple):
@@ -35,6 +40,31 @@ class Point(NamedTuple):
 
 def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     """Draw the panels for which the arms have numbers, and also save them as `out`, a PDF, SVG or PNG file."""
+    with _drawing(arms) as (drawing, caption):
+        figure = rendered(drawing, "How much of D-SGD average-direction SAM explains", caption)
+        if out:
+            save(drawing, out)
+        return figure
+
+
+def draw_figure(arms: Sequence[Arm], ax: object = None) -> Drawing:
+    """Draw the panels as a new matplotlib figure, or on the user's axes."""
+    if ax is None:
+        with _drawing(arms) as (drawing, _):
+            return drawing
+    panels = _panels_of(arms)
+    every = given_axes(ax, len(panels))
+    for axes, panel in zip(every, panels, strict=True):
+        panel(axes, arms)
+        if len(arms) > 1 and panel in (_shares, _sharpness, _terms):
+            _name_arms(axes, arms, LETTERS)
+        if entries := legend_entries(axes):
+            add_legend(axes, entries, fontsize="small")
+    return root_figure(every[0])
+
+
+def _panels_of(arms: Sequence[Arm]) -> list[Callable[[Axes, Sequence[Arm]], str]]:
+    """Return the functions that each draw a panel and return its caption."""
     needs = {
         _sharpness: [f"sharpness_{DSGD}"],
         _shrinking: [f"shrunk_{by}" for by in DIVISORS],
@@ -42,7 +72,13 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
         _regulariser: ["power"],
     }
     known = {name for arm in arms for name, one in arm.values.items() if one.n}
-    panels = [_shares, *(panel for panel, names in needs.items() if known.intersection(names))]
+    return [_shares, *(panel for panel, names in needs.items() if known.intersection(names))]
+
+
+@contextmanager
+def _drawing(arms: Sequence[Arm]) -> Iterator[tuple[Drawing, str]]:
+    """Yield the drawing and its caption, while the style of pages applies."""
+    panels = _panels_of(arms)
     across = 3 if len(panels) == 3 and len(arms) <= 4 and not _are_numbered(arms) else min(2, len(panels))
     down, captions = math.ceil(len(panels) / across), []
     with canvas(down * (3.5 + 0.1 * len(arms)) + 0.5 * (across == 3), WIDTH) as (drawing, whole):
@@ -64,26 +100,24 @@ def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
             captions.append("Thin lines and small dots are single seeds.")
         if any(arm.seeds >= FEW_SEEDS for arm in arms):
             captions.append("Bands and bars are 95 % confidence intervals over seeds.")
-        figure = rendered(drawing, "How much of D-SGD average-direction SAM explains", " ".join(captions))
-        if out:
-            save(drawing, out)
-        return figure
+        yield drawing, " ".join(captions)
 
 
 def model_style(place: int, label: str) -> dict[str, Any]:
     """Return the style of the model at a place in `models_of`. Models beyond the palette get no colour."""
-    return look(place, label) if place < len(COLOURS) else _uncoloured(place, label)
+    return look(place, label) if place < len(COLOURS) else _uncoloured(place, label, MARKERS[place % len(MARKERS)])
 
 
-def _uncoloured(place: int, label: str) -> dict[str, Any]:
+def _uncoloured(place: int, label: str, marker: str | tuple[int, int, int]) -> dict[str, Any]:
     """Return the style of a series that is no model. On the page, colours stand for models alone."""
-    return look(place, label) | {"color": INK, "linestyle": DASHES[place % len(DASHES)], "markerfacecolor": "none"}
+    outline = {"marker": marker, "markersize": 8, "markerfacecolor": "none"}
+    return look(place, label) | {"color": INK, "linestyle": DASHES[place % len(DASHES)]} | outline
 
 
 def _shares(axes: Axes, arms: Sequence[Arm]) -> str:
     sharded = any("common_share" in arm.values for arm in arms)
-    _quantity(axes, arms, "share", _uncoloured(0, "as trained" * sharded), 100.0)
-    _quantity(axes, arms, "common_share", _uncoloured(1, "on the common loss"), 100.0, 0.1)
+    _quantity(axes, arms, "share", _uncoloured(0, "as trained" * sharded, SHARE_MARKERS[0]), 100.0)
+    _quantity(axes, arms, "common_share", _uncoloured(1, "on the common loss", SHARE_MARKERS[1]), 100.0, 0.1)
     _in_percent(axes, "Gradient difference")
     return (
         "The mean of the replicas' gradients differs from the gradient at the averaged model. At 100 %, "
@@ -116,7 +150,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
         axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
     axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel=ylabel)
     if top > 0:
-        axes.set_ylim(min(0.0, axes.dataLim.y0), top)
+        axes.set_ylim(min(0.0, axes.dataLim.y0), 1.04 * top)
     return caption
 
 
@@ -125,7 +159,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
         label = ", ".join(_parts(arm).values()) if len(arms) > 1 else ""
         label = f"{place + 1}: {label}" if _are_numbered(arms) else label
         points = {math.log2(by): _point(arm, f"shrunk_{by}") for by in DIVISORS}
-        _curve(axes, points, _uncoloured(place, label), 100.0, band=len(arms) == 1)
+        _curve(axes, points, _uncoloured(place, label, (4 + place, ASTERISK, 45)), 100.0, band=len(arms) == 1)
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
     axes.set_xlabel("scale of the deviations")
     _in_percent(axes, "Shrinking deviations")
@@ -138,7 +172,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
 
 def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, (name, label) in enumerate(TERM_LABELS.items()):
-        _quantity(axes, arms, name, _uncoloured(place, label), beside=0.1 * (place - 1))
+        _quantity(axes, arms, name, _uncoloured(place, label, TERM_MARKERS[place]), beside=0.1 * (place - 1))
     axes.set(title="Terms of the gradient difference", ylabel="relative length")
     axes.set_ylim(bottom=min(0.0, axes.dataLim.y0))
     return "On sharded data, the gradient difference is the sum of these three vectors."
@@ -150,7 +184,8 @@ def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, (setting, group) in enumerate(groupby(positive, setting_of)):
         first, *_ = some = [*group]
         found = {float(arm.batch): _on_log_axis(_point(arm, "regulariser")) for arm in some}
-        _curve(axes, found, _uncoloured(place, f"{setting} exponent {hundredths(first.values['power'])}".strip()))
+        label = f"{setting} exponent {hundredths(first.values['power'])}".strip()
+        _curve(axes, found, _uncoloured(place, label, (6 + place, STAR, 0)))
         power = linear_theory(first, arms)
         start = found[min(found)].mean.estimate or 0.0
         theory = [start * (total / min(found)) ** power for total in found]

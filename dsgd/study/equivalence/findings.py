@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from statistics import fmean
 from typing import Any, Literal
 
+from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.statistics import Interval, log_slope, mean_over_seeds
 from dsgd.study.analysis.histories import mean
 from dsgd.study.equivalence.plan import ANTITHETIC, CENTRALIZED, Total, halfway
@@ -27,6 +28,7 @@ DIVISORS = (1, 2, 4, 16)  # of the deviations, in the columns `explained_shrunk_
 CURVES = ("accuracy", "loss")  # on a sample of the test set, in `Arm.course` as `curve_NAME_MODEL`
 SHARPNESS_COLUMNS = {"sharpness": "edge_lambda_max", "fixed_sharpness": "edge_fixed_lambda_max"}
 LABELS = {"generalisation": "D-SGD's test result", "flatness": "D-SGD's final model", FAIR_TWIN: "fair twin"}
+NEXT = ("arm.values", "arm.by_seed")
 TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remainder_term": "remainder"}
 
 
@@ -95,6 +97,19 @@ class Arm:
     def seeds(self) -> int:
         """Return the number of seeds that did not diverge."""
         return self.values.get(f"train_loss_{DSGD}", MISSING).n
+
+    def __repr__(self) -> str:
+        return self._overview()._text(calls=NEXT)
+
+    def _repr_html_(self) -> str:
+        return self._overview()._html(calls=NEXT)
+
+    def _overview(self) -> PaperTable:
+        """Return the two verdicts and the main numbers."""
+        from dsgd.study.equivalence.tables import brackets_of, table_of
+
+        table, main = table_of([self])
+        return plain_table(table.columns, [*table.rows[:2], *main], [brackets_of([self])])
 
 
 def arm_of(

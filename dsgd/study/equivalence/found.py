@@ -4,26 +4,29 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
-from html import escape
+from dataclasses import InitVar, asdict, dataclass, field, replace
 from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd._imports import import_pandas
+from dsgd.errors import KnobError
+from dsgd.reports.display import element, next_html, next_lines
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
-from dsgd.reports.paper import ENDINGS, check_ending
+from dsgd.reports.paper import ENDINGS, check_ending, drawn
 from dsgd.statistics import Interval
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
+from dsgd.study.analysis.figure import finished_figure
 from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import INTERVAL, QUESTION, sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
-from dsgd.study.equivalence.comparison_figure import comparison_of
-from dsgd.study.equivalence.curves import save_curves
-from dsgd.study.equivalence.figure import figure_of
+from dsgd.study.equivalence.comparison_figure import comparison_of, draw_comparison
+from dsgd.study.equivalence.curves import panels_of, save_curves
+from dsgd.study.equivalence.figure import draw_figure, figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
 from dsgd.study.equivalence.tables import overviews_of, quantities_of
@@ -33,9 +36,19 @@ from dsgd.study.report import prose
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
 
+    from dsgd.study.analysis.figure import Plotted
+
 FIGURE, CURVES, COMPARISON = "answer.svg", "accuracy.svg", "comparison.svg"
 # The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
 NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
+# The stored findings name the command's options. A display in Python names the keywords.
+KEYWORDS = {
+    "--seeds ": "seeds=",
+    "--examples": "examples=",
+    "--lr-factors": "lr_factors=",
+    "--no-baseline (in Python, baseline=False)": "baseline=False",
+    "--borrow-preconditioner (in Python, borrow_preconditioner=True)": "borrow_preconditioner=True",
+}
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
 WIDTH = 100
@@ -55,11 +68,12 @@ class Found:
         power: The regulariser's scaling exponent in the batch size; None without several batch sizes. In a sweep,
             each arm has that of its setting as `values["power"]`.
         table: All numbers with their intervals.
-        figure: The figure of how much SAM explains, as SVG.
+        figure: The figure of how much SAM explains, as SVG. `plot` draws it with matplotlib.
         notes: What else a reader must know of these numbers.
         folder: The folder with the runs and report.html; None if there is none.
         curves: The figure of test accuracy and loss, as SVG.
         comparison: The figure of the answer, test accuracy over sharpness, as SVG.
+        runs: The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`.
     """
 
     answer: str
@@ -73,6 +87,21 @@ class Found:
     folder: Path | None = None
     curves: Figure | None = None
     comparison: Figure | None = None
+    runs: InitVar[Results | None] = None
+
+    def __post_init__(self, runs: Results | None) -> None:
+        # The runs hold the user's model and data, which `asdict` must not copy, and pickle may be unable to.
+        vars(self)["runs"] = runs
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"runs": None}
+
+    def _trained_runs(self) -> Results | Path:
+        """Return the D-SGD runs, or else their folder. Raise KnobError if the models were not kept."""
+        if self.folder is None:
+            wanted = 'one with a folder: dsgd.equivalence(..., out="runs/equivalence")'
+            raise KnobError("out", f"got an equivalence that has not kept its models; expected {wanted}")
+        return vars(self).get("runs") or self.folder
 
     def summary(self) -> dict[str, Any]:
         """Return the findings as plain values, as `dsgd equivalence --json` prints them."""
@@ -114,6 +143,23 @@ class Found:
                 rows.append(setting | {"quantity": label} | numbers)
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
+    def plot(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
+        """Draw `figure`, how much SAM explains, and return the matplotlib figure.
+
+        Args:
+            out: A PDF, SVG or PNG file to write.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
+        """
+        return finished_figure(draw_figure([*self.arms.values()], ax), out, ax)
+
+    def plot_curves(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
+        """Draw `curves`, the test accuracy and loss, with the arguments of `plot`."""
+        return finished_figure(drawn(panels_of([*self.arms.values()]), ax=ax), out, ax)
+
+    def plot_comparison(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
+        """Draw `comparison`, the test accuracy over the sharpness, with the arguments of `plot`."""
+        return finished_figure(draw_comparison([*self.arms.values()], ax), out, ax)
+
     def save(self, path: str | Path) -> None:
         """Write `figure` as a .pdf, .svg or .png file, or the main numbers as a .tex or .md file."""
         check_ending(file := Path(path), (*ENDINGS, ".tex", ".md"))
@@ -142,14 +188,38 @@ class Found:
         figures = {COMPARISON: self.comparison, CURVES: self.curves, FIGURE: self.figure}
         return {name: figure for name, figure in figures.items() if figure}
 
+    def _next_calls(self) -> list[str]:
+        if not any(arm.values for arm in self.arms.values()):
+            return []
+        calls = ['found.plot(out="equivalence.pdf")', "found.to_dataframe()"]
+        if self.folder:
+            calls += ['dsgd.plot_landscapes(found, kind="eigenvectors")', "dsgd.plot_spectra(found)"]
+        return calls
+
+    def _python_summary(self) -> dict[str, Any]:
+        return self.summary() | {
+            "answer": _with_keywords(self.answer),
+            "assumptions": {name: _with_keywords(why) for name, why in self.assumptions.items()},
+            "notes": [*map(_with_keywords, self.notes)],
+        }
+
     def __repr__(self) -> str:
-        return in_text(self.summary())
+        return _text(self._python_summary(), self._next_calls())
 
     def _repr_html_(self) -> str:
-        """Return answer, figure and numbers for notebooks."""
-        rest = in_text(self.summary()).partition("\n\n")[2]
-        figures = "".join(svg for _, svg in inline([*self._figures.values()]))
-        return f"<p><b>{escape(self.answer)}</b></p>{figures}<pre>{escape(rest)}</pre>"
+        """Return answer, figures and tables for notebooks."""
+        summary = self._python_summary()
+        parts = [f"<p>{element('b', summary['answer'])}</p>", element("p", self.setting)]
+        parts += [figure._repr_html_() for figure in self._figures.values()]
+        parts += [replace(table, notes=())._html() for table in overviews_of([*self.arms.values()])]
+        if not self.assumptions:
+            parts.append(element("p", BREAKS_NONE))
+        for title, items in ((BREAKS, _broken(summary)), ("Notes", summary["notes"])):
+            if items:
+                parts.append(f"<p>{title}:</p><ul>{''.join(element('li', item) for item in items)}</ul>")
+        if self.folder:
+            parts.append(element("p", f"Report: {Path(self.folder, 'report.html')}"))
+        return "".join(parts) + next_html(self._next_calls())
 
     def page(self) -> str:
         """Return the report as one HTML page."""
@@ -185,20 +255,35 @@ def _wrapped(sentence: str) -> str:
 
 def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str:
     """Format a summary for the terminal. `code_options`, such as --model, are for the commands that it suggests."""
+    commands = []
+    if (folder := summary["folder"]) and any(arm["values"] for arm in summary["arms"]):
+        place = f"./{folder}" if str(folder).startswith("-") else str(folder)
+        commands = [shlex.join(["dsgd", name, place, *code_options, *options]) for name, options in NEXT.items()]
+    return _text(summary, commands)
 
+
+def _with_keywords(text: str) -> str:
+    for option, keyword in KEYWORDS.items():
+        text = text.replace(option, keyword)
+    return text
+
+
+def _broken(summary: Mapping[str, Any]) -> list[str]:
+    return [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
+
+
+def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
     def listed(title: str, items: list[str]) -> str:
         return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
 
-    broken = [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
+    broken = _broken(summary)
     answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
     parts = [answer, fill(summary["setting"], WIDTH), overview_in(summary)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
+    lines = next_lines(calls)
     if folder := summary["folder"]:
-        lines = [f"report: {Path(folder, 'report.html')}"]
-        if any(arm["values"] for arm in summary["arms"]):
-            place = f"./{folder}" if str(folder).startswith("-") else str(folder)
-            commands = (["dsgd", name, place, *code_options, *options] for name, options in NEXT.items())
-            lines += [f"next:   {shlex.join(command)}" for command in commands]
+        lines.insert(0, f"report: {Path(folder, 'report.html')}")
+    if lines:
         parts.append("\n".join(lines))
     return "\n\n".join(parts)

@@ -23,6 +23,7 @@ from dsgd.storage.files import write_atomically
 from dsgd.storage.run_state import state_of
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.loading import EQUIVALENCE
+from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import broken
 from dsgd.study.equivalence.comparison_figure import comparison_of
@@ -325,6 +326,8 @@ def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[st
 def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Found:
     """Read the finished runs, and draw the conclusions."""
     arms: dict[Total | Key, Arm] = {}
+    trained: dict[Key, History] = {}
+    recorded: dict[Key, tuple[Path, Run]] = {}
     # The settings for which each sentence holds. An assumption has a name beside its sentence, and a note has none.
     said: dict[tuple[str, str], list[str]] = {}
     for key, plan in plans.items():
@@ -333,6 +336,12 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         for total in plan.runs:
             arm, histories[total] = _read_arm(key, plan, total, folders)
             own.append(arm)
+            for run in plan.runs[total]:
+                if run.seed in histories[total]:
+                    shown = Key(**arm.settings | {"total batch": total, "seed": run.seed})
+                    run_key = key.extended("batch", total).extended("seed", run.seed).shown_as(shown)
+                    trained[run_key] = histories[total][run.seed]
+                    recorded[run_key] = folders[_label(key, total, run)], run
         power = {}
         if len(own) > 1:
             power = {"power": power_of(histories), "compared_ratio_change": ratio_change(own[0], own[-1])}
@@ -365,6 +374,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         folder,
         curves_of(every, sampled),
         comparison_of(every, folder and folder / COMPARISON_PDF),
+        Results(trained, recorded) if folder else None,
     )
 
 

@@ -18,8 +18,8 @@ from dsgd.diagnosis import diagnose, diagnose_folder
 from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
-from dsgd.metrics import Equivalence, Explained, Metric, Values
-from dsgd.quantities import FULL_EPSILON, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
+from dsgd.metrics import Equivalence, Explained, Metric
+from dsgd.quantities import FULL_EPSILON, MAIN_COLUMNS, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
 from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
@@ -40,9 +40,10 @@ if TYPE_CHECKING:
     import numpy as np
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     import torch
-    from matplotlib.figure import Figure
     from torch import Tensor, nn
 
+    from dsgd.study.analysis.figure import Plotted
+    from dsgd.study.analysis.per_node import NodeHistories
     from dsgd.study.analysis.selections import Selection
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
@@ -62,7 +63,7 @@ class Best:
     """
 
     step: int
-    row: Values
+    row: dict[str, Any]
     params: dict[str, Tensor]
     run: Run | None = None
     model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
@@ -96,7 +97,7 @@ class Result:
         bytes_crossed: The bytes sent between workers; 0 for a run in one process.
         dropped: The number of messages that arrived too late.
         places: The number of workers at the end.
-        run: The run; None if it is unknown.
+        run: The run; None for a folder that was loaded without its custom code.
         kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
             it for one replica after another, `vmapped` for fused blocks, other names for all at once.
         check: The findings of the check of your own module against a plain loop, with a `sentence`; else None.
@@ -113,13 +114,13 @@ class Result:
     """
 
     params: dict[str, Tensor]
-    history: list[Values]
+    history: list[dict[str, Any]]
     seconds: float
     data_sha256: str
     bytes_crossed: int = 0
     dropped: int = 0
     places: int = 1
-    run: Run | None = None
+    run: Run = None  # type: ignore[assignment]  # rarely None, so users need not narrow it
     kernels: str = ""
     check: dict[str, Any] | None = None
     data: str = ""
@@ -248,12 +249,17 @@ class Result:
         return self._known_run()
 
     def measure(
-        self, metric: str | Metric, /, *, device: str | torch.device | None = None, **parameters: Any
-    ) -> Values:
+        self,
+        metric: str | Metric | Callable[[Any], Any],
+        /,
+        *,
+        device: str | torch.device | None = None,
+        **parameters: Any,
+    ) -> dict[str, Any]:
         """Measure the trained replicas, and return the metric's columns. The twins are left out.
 
         Args:
-            metric: The name of a metric, or a metric.
+            metric: The name of a metric, a metric, or a function of the averaged model's module, as in `metrics`.
             device: The torch device to compute on, such as "cuda"; by default that of `params`.
             parameters: The parameters of a metric that is given by name.
 
@@ -335,32 +341,67 @@ class Result:
 
         return pd.DataFrame(self.history).set_index("step")
 
-    def to_dataframe(self) -> pd.DataFrame:
-        """Return the curves as a pandas DataFrame with one row per evaluated step, without columns that hold lists."""
-        from dsgd.study.analysis.data_frames import curves_frame
-        from dsgd.study.analysis.keys import Key
-
-        return curves_frame({Key(): self.history}, [self._selection()]).drop(columns=["run", "diverged"])
-
-    def plot(self, *columns: str, **options: Any) -> Figure:
-        """Plot columns side by side, by default the test accuracy, and return the matplotlib figure.
+    def to_dataframe(self, *, per_node: bool = False) -> pd.DataFrame:
+        """Return the curves as a pandas DataFrame with one row per evaluated step, without columns that hold lists.
 
         Args:
-            *columns: The columns, such as "train_loss" and "consensus_distance".
+            per_node: Return one row per node and step, as `Results.to_dataframe` does.
+        """
+        from dsgd.study.analysis.data_frames import curves_frame, nodes_frame
+        from dsgd.study.analysis.keys import Key
+
+        if per_node:
+            frame = nodes_frame(self._node_histories(self.history), {Key(): self._selection()})
+        else:
+            frame = curves_frame({Key(): self.history}, [self._selection()])
+        return frame.drop(columns=["run", "diverged"])
+
+    def plot(self, *columns: str, ax: Plotted | None = None, **options: Any) -> Plotted:
+        """Plot columns side by side, by default the test accuracy or else the run's metrics, and return the figure.
+
+        Args:
+            *columns: The columns, such as "train_loss", or "replica_test_accuracies" for a curve per node.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
             **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
         """
         from dsgd.study.analysis.figure import plot
         from dsgd.study.analysis.keys import Key
+        from dsgd.study.analysis.outcomes import measured_columns
         from dsgd.study.analysis.panels import Look
 
-        check_keywords("plot", options, ["x", "out", "width", "height", "labels", *vars(Look())])
+        check_keywords("plot", options, ["x", "out", "width", "height", "labels", "ax", *vars(Look())])
         rows = self.history
         if options.get("x") == "epoch" and not any("epoch" in row for row in rows):
             rows = [{**row, "epoch": self._known_run().epoch.after(cast("int", row["step"]))} for row in rows]
+        if not columns and not any(row.keys() & MAIN_COLUMNS for row in rows):
+            columns = tuple(measured_columns([rows]))
         options.setdefault("width", 3.25 * max(1, len(columns)))
-        return plot({Key(): rows}, columns, **options)
+        return plot({Key(): rows}, columns, ax=ax, nodes=lambda: self._node_histories(rows), **options)
+
+    def _node_histories(self, rows: list[dict[str, Any]]) -> NodeHistories:
+        from dsgd.study.analysis.keys import Key
+        from dsgd.study.analysis.per_node import node_histories
+
+        has_quarantine = self.run and self.run.not_finite == "quarantine"
+        counted = self.nodes.counted if has_quarantine else None
+        return {Key(): node_histories(rows, self.folder, self.run, counted)}
+
+    def _next_calls(self) -> list[str]:
+        from dsgd.study.analysis.outcomes import measured_columns
+
+        calls = []
+        if measured_columns([self.history]):
+            calls += ["result.plot()", "result.to_dataframe()"]
+        if self.run:
+            calls.append("result.model()")
+        return calls
 
     def __repr__(self) -> str:
+        from dsgd.reports.display import next_lines
+
+        return "\n".join([str(self), *next_lines(self._next_calls())])
+
+    def __str__(self) -> str:
         numbers, notes = self._reported()
         values = ", ".join(f"{name} {value:.4g}" for name, value in numbers.items())
         data = self.data and f"; data: {self.data}"
@@ -369,12 +410,15 @@ class Result:
 
     def _repr_html_(self) -> str:
         """Return a small table for notebooks."""
+        from dsgd.reports.display import next_html
+
+        calls = next_html(self._next_calls())
         numbers, notes = self._reported()
         note = f"<p>{escape(' '.join(notes))}</p>" if notes else ""
         rows = "".join(f"<tr><th>{escape(name)}</th><td>{value:.4g}</td></tr>" for name, value in numbers.items())
         data = f"<p>Data: {escape(self.data)}</p>" if self.data else ""
         warnings = "".join(f"<p><b>Warning:</b> {escape(one)}</p>" for one in self.warnings)
-        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{note}{warnings}{data}"
+        return f"<table><caption>{escape(self._length())}</caption>{rows}</table>{note}{warnings}{data}{calls}"
 
     def _known_run(self) -> Run:
         return _known(self.run)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from inspect import signature
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from dsgd.errors import problems_of
 from dsgd.glossary import closest, rows_for
@@ -17,6 +17,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 DATA = "dsgd.data.from_torch(train, test)"
+Method = TypeVar("Method", bound=Callable[..., Any])  # with a ParamSpec, mypy loses the default of a generic result
 
 
 class _Keyword(NamedTuple):
@@ -51,15 +52,15 @@ def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Cal
     return decorate
 
 
-def hints_calls(instead: str = "") -> Callable[[Callable[P, T]], Callable[P, T]]:
+def hints_calls(instead: str = "") -> Callable[[Method], Method]:
     """Give a method's TypeError for wrong arguments a hint: the call to use `instead`, or the corrected one."""
 
-    def decorate(method: Callable[P, T]) -> Callable[P, T]:
+    def decorate(method: Method) -> Method:
         own = signature(method)
         known = [name for name, one in own.parameters.items() if one.kind is one.KEYWORD_ONLY]
 
         @wraps(method)
-        def checked(*values: P.args, **keywords: P.kwargs) -> T:
+        def checked(*values: Any, **keywords: Any) -> Any:
             if not instead:
                 check_keywords(method.__name__, keywords, known)
             try:
@@ -68,7 +69,7 @@ def hints_calls(instead: str = "") -> Callable[[Callable[P, T]], Callable[P, T]]
                 raise TypeError(f"{method.__name__}(): {error}; did you mean {instead}?") from None
             return method(*values, **keywords)
 
-        return checked
+        return cast("Method", checked)
 
     return decorate
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
@@ -25,6 +25,7 @@ from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.parts import part
 from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.run_fields import as_metrics
 
 if TYPE_CHECKING:
     import torch
@@ -37,7 +38,7 @@ def measure_saved(
     run: Run,
     leaves: Mapping[str, Tensor],
     step: int,
-    given: str | Metric,
+    given: str | Metric | Callable[[Any], Any],
     parameters: Mapping[str, Any],
     device: str | torch.device | None = None,
     record: ModelRecord | None = None,
@@ -53,7 +54,7 @@ def measure_saved(
     elif parameters:
         raise bad_value(next(iter(parameters)), "a parameter beside an object", "it in the object, or a metric's name")
     else:
-        metric = given
+        metric = cast("Metric", given)
     traits = declared(MetricTraits, metric)
     needs = {
         "the gauges of the last step": traits.reads_gauges,
@@ -71,6 +72,14 @@ def measure_saved(
     if traits.reads_rule:
         snapshot = replace(snapshot, rule=step_rule(run, snapshot.step))
     with current_device(snapshot):
+        (converted,) = as_metrics(metric)
+        try:
+            return columns_of(converted, converted(snapshot), ())
+        except AttributeError as error:
+            # Programs for dsgd 0.5 pass functions of the snapshot, which ask the module for the snapshot's attributes.
+            asked = {error.name, getattr(error.obj, "__name__", None)}  # a module has `train` too, as a method
+            if converted is metric or asked.isdisjoint(dir(snapshot)):
+                raise
         return columns_of(metric, metric(snapshot), ())
 
 

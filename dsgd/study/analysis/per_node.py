@@ -1,0 +1,97 @@
+"""Split the columns that list a value per node into one history per node, for figures and DataFrames."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from dsgd.errors import InputError
+from dsgd.quantities import REPLICA_ACCURACIES
+from dsgd.storage.node_file import read_node_data
+from dsgd.storage.run_record import read_record
+from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.outcomes import diverged
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+NODE = "node"
+NODE_COLUMNS = {  # the lists in a history, with the name of one node's value
+    REPLICA_ACCURACIES: "node_test_accuracy",
+    "replica_test_losses": "node_test_loss",
+    "replica_own_test_accuracies": "node_own_test_accuracy",
+    "replica_own_test_losses": "node_own_test_loss",
+    "replica_distances": "node_distance",
+}
+
+NodeHistories = Mapping[Key, Mapping[int, History]]  # by run and node
+
+
+def node_histories(
+    history: History, folder: Path | None = None, run: Run | None = None, counted: np.ndarray | None = None
+) -> dict[int, History]:
+    """Return each node's evaluations: its own values beside the run's. A node has none while it is not counted.
+
+    Args:
+        history: The run's evaluations, whose lists have only the counted nodes.
+        folder: The run's folder, if it has one.
+        run: The run, if it is known.
+        counted: The nodes (n,) that count at the end. By default the folder says so.
+
+    Raises:
+        InputError: A list lacks nodes, and nothing records which.
+    """
+    if counted is None and folder and folder.is_dir():
+        if data := read_node_data(folder):
+            counted = data.counted
+        elif n := read_record(folder).config.get("topology", {}).get("n"):
+            counted = np.ones(n, dtype=bool)
+
+    histories: dict[int, list[Mapping[str, Any]]] = {}
+    for row in history:
+        lists = {name: row[column] for column, name in NODE_COLUMNS.items() if row.get(column)}
+        if not lists:
+            continue
+        shared = {name: value for name, value in row.items() if not isinstance(value, list)}
+        by_node = [dict(zip(lists, values, strict=True)) for values in zip(*lists.values(), strict=True)]
+        for node, values in zip(_listed_nodes(len(by_node), row["step"], run, counted), by_node, strict=True):
+            histories.setdefault(node, []).append({"step": row["step"]} | values | shared)
+    ending = history[-1:] if diverged(history) else []
+    return {node: [*histories[node], *ending] for node in sorted(histories)}
+
+
+def _listed_nodes(length: int, step: int, run: Run | None, counted: np.ndarray | None) -> Sequence[int]:
+    """Return the numbers of the nodes in a list of this length."""
+    from dsgd.training import modifiers
+    from dsgd.training.spec import is_baseline
+
+    masks = []
+    if run and not is_baseline(run):
+        masks += [np.ones(run.n, dtype=bool), modifiers.counted(run, step)]
+    if counted is not None:
+        # No node counts again once it is left out, so as many nodes as at the end are the same nodes.
+        masks += [np.ones_like(counted), counted]
+    if not masks:
+        return range(length)
+    for mask in masks:
+        if mask is not None and mask.sum() == length:
+            return np.flatnonzero(mask).tolist()
+    raise InputError(
+        f"nodes: got values of only {length} nodes at step {step}, and no record of which; "
+        "expected a run that loses nodes at most once: result.nodes has the final values"
+    )
+
+
+def as_runs(nodes: NodeHistories) -> dict[Key, History]:
+    """Return each node as a run with the further setting `node`. Raise InputError if no run has values per node."""
+    runs = {}
+    for key, histories in nodes.items():
+        for node, history in histories.items():
+            runs[key.extended(NODE, node)] = history
+    if not runs:
+        raise InputError("metrics: got none with values per node; expected accuracy or consensus among them")
+    return runs

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
     from dsgd.study.analysis.loading import load_runs as load_runs
+    from dsgd.study.analysis.names import named as named
     from dsgd.study.analysis.one_run import load as load
     from dsgd.study.analysis.results import grid as grid
     from dsgd.study.equivalence.measure import equivalence as equivalence

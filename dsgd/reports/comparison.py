@@ -16,7 +16,7 @@ from dsgd.reports.formatting import without_controls
 from dsgd.reports.geometry import TITLE as GEOMETRY
 from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.pages import Table, template
-from dsgd.reports.part_names import with_named_parts
+from dsgd.reports.part_names import is_opaque, with_named_parts, without_digests
 from dsgd.reports.run import COSTS, cell, sections
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import Selection, selection_notes
@@ -24,6 +24,7 @@ from dsgd.reports.settings import as_typed, differences, of_the_run, short, with
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from pathlib import Path
 
     from dsgd.reports.figures import Figure
     from dsgd.storage.run_record import Record
@@ -40,7 +41,8 @@ class Comparison:
     """Runs with their labels; `settings` are those that differ, one value a run, None if a run has no such setting.
 
     `curves` are the runs that are drawn together, by the curve's name: those that differ in the seed alone, or a single
-    one. `networks` are the names of the runs' networks, and `selections` have their best steps.
+    one. `networks` are the names of the runs' networks, and `selections` have their best steps. `swept` are the
+    settings as a sweep has named them, and `titles` stand for the folders that are named by digests.
     """
 
     records: Sequence[Record]
@@ -50,6 +52,8 @@ class Comparison:
     curves: Mapping[str, Sequence[Record]]
     networks: Sequence[str] = ()
     selections: Sequence[Selection] = ()
+    swept: Mapping[str, Sequence[Any]] = field(default_factory=dict)
+    titles: Mapping[Path, str] = field(default_factory=dict)
 
     @cached_property
     def derived(self) -> list[dict[str, Any]]:
@@ -77,7 +81,12 @@ class Comparison:
         ends = [
             f"{'stopped early' if r.summary.get('stopped_early') else r.status}, step {r.steps}" for r in self.records
         ]
-        settings = [("run", [record.name for record in self.records]), ("ended", ends), *self.settings.items()]
+        differing = dict(self.swept)
+        for name, values in self.settings.items():
+            if not (self.swept and is_opaque(name)):
+                differing[name] = without_digests(name, values)
+        names = [self.titles.get(record.path) or record.name for record in self.records]
+        settings = [("run", names), ("ended", ends), *differing.items()]
         if any(self.symptoms):
             settings.insert(2, ("warning", [", ".join(one.name for one in some) for some in self.symptoms]))
         numbers = {name: values for name, values in self.metrics.items() if any(map(_scalar, values))}
@@ -172,14 +181,21 @@ class Overview:
 
 
 def comparison(
-    records: Sequence[Record], networks: Sequence[str] = (), selections: Sequence[Selection] = ()
+    records: Sequence[Record],
+    networks: Sequence[str] = (),
+    selections: Sequence[Selection] = (),
+    swept: Mapping[str, Sequence[Any]] | None = None,
+    titles: Mapping[Path, str] | None = None,
 ) -> Comparison:
     """Compare runs. Each is labelled by its differing settings, or else by its folder."""
     differing, same = differences([record.config for record in records])
     configs = [record.config for record in records]
     telling = with_named_parts(with_whole_lists(of_the_run(differing), configs), configs)
-    labels = [one_line(label) for label in _labels(records, telling)]
-    return Comparison(records, labels, differing, same, _curves(records, labels, telling), networks, selections)
+    swept, titles = swept or {}, titles or {}
+    telling = dict(swept) or {name: without_digests(name, values) for name, values in telling.items()}
+    labels = [one_line(label) for label in _labels(records, telling, titles)]
+    curves = _curves(records, labels, telling)
+    return Comparison(records, labels, differing, same, curves, networks, selections, swept, titles)
 
 
 def _curves(
@@ -242,9 +258,9 @@ def _headline(found: Comparison) -> str:
     return "1 setting differs." if len(found.settings) == 1 else f"{len(found.settings)} settings differ."
 
 
-def _labels(records: Sequence[Record], telling: Mapping[str, Sequence[Any]]) -> list[str]:
+def _labels(records: Sequence[Record], telling: Mapping[str, Sequence[Any]], titles: Mapping[Path, str]) -> list[str]:
     """Name each run by the settings that differ, if these are few and unique, else by its folder."""
-    folders = _folder_names(records)
+    folders = _folder_names(records, titles)
     if not 0 < len(telling) <= MOST_NAMED:
         return folders
     labels = [_said(telling, i) for i in range(len(records))]
@@ -260,9 +276,9 @@ def _said(telling: Mapping[str, Sequence[Any]], i: int) -> str:
     return ", ".join(f"{name}={as_typed(value) if isinstance(value, tuple) else cell(value)}" for name, value in values)
 
 
-def _folder_names(records: Sequence[Record]) -> list[str]:
+def _folder_names(records: Sequence[Record], titles: Mapping[Path, str]) -> list[str]:
     """Return the names of the folders, or their paths if names are equal."""
-    names = [record.name for record in records]
+    names = [titles.get(record.path) or record.name for record in records]
     return names if len(set(names)) == len(names) else [str(record.path) for record in records]
 
 

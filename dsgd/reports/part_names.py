@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -19,6 +20,7 @@ TOGETHER = "parts"  # the parameter of links that act together
 GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule"
 MATRIX = tuple(f"{SCHEDULE}.{name}" for name in ("rows", "columns", "weights"))  # of a networkx graph or an array
 DIGITS = 8  # of a digest in a name
+DIGEST = re.compile(r"(?<= )([0-9a-f]{8}$|\([0-9a-f]{8}\))")
 # Only some schedules have these settings. At their defaults they would fill a legend, and tell nothing.
 OF_SOME_SCHEDULES = {
     "topology.graph.seed": 0,
@@ -79,6 +81,25 @@ def _told_apart(names: Sequence[str | None], digests: Sequence[str | None]) -> l
     pairs = [*zip(names, digests, strict=True)]
     objects = Counter(name for name, _ in {*pairs})
     return [f"{name} {digest[:DIGITS]}" if digest and objects[name] > 1 else name for name, digest in pairs]
+
+
+def is_opaque(path: str) -> bool:
+    """Return True for a setting that tells a reader nothing: a digest, or the entries of a matrix."""
+    return path in MATRIX or path.endswith("sha256")
+
+
+def without_digests(path: str, values: Sequence[Any]) -> list[Any]:
+    """Number a setting's digests or matrices as the runs come: `24 edges 380f1b2d` becomes `24 edges #1`."""
+    numbers: dict[str, int] = {}
+
+    def number(text: str) -> str:
+        return f"#{numbers.setdefault(text, len(numbers) + 1)}"
+
+    if is_opaque(path):
+        return [value and number(repr(value)) for value in values]
+    if path not in (GRAPH, "model.name", "plugins"):
+        return [*values]
+    return [DIGEST.sub(lambda match: number(match[0]), value) if isinstance(value, str) else value for value in values]
 
 
 def _goes_with_compressor(name: str, values: Sequence[Any], configs: Sequence[Mapping[str, Any]]) -> bool:

@@ -366,6 +366,10 @@ def _told_apart(old: Entry, new: Entry) -> bool:
     # A label of an earlier release spells the key, unless the run was given in a list.
     spelled = () if old.digest else (word.partition("=") for word in old.label.split())
     key = old.key or {name: value for name, _, value in spelled}
+    if any(old.config.get(unit) != new.config.get(unit) for unit in EXTENT):
+        # A longer run with the same component has only renamed it.
+        same = {name for name, part in old.config.items() if isinstance(part, dict) and part == new.config.get(name)}
+        key = {name: value for name, value in key.items() if name.partition(".")[0] not in same - {*EXTENT}}
     if any(key[name] not in (new.key[name], str(new.key[name])) for name in key.keys() & new.key.keys()):
         return True
     return any(old.config.get(unit) != new.config.get(unit) for unit in {*EXTENT} & {*key, *new.key})

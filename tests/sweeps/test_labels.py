@@ -1,6 +1,5 @@
 """A sweep's tables name what differs between its runs."""
 
-import re
 from pathlib import Path
 
 import networkx as nx
@@ -22,16 +21,17 @@ def labels(**settings):
 
 
 @pytest.mark.slow
-def test_models_have_a_digest_only_if_they_share_a_name():
+def test_models_have_a_number_only_if_they_share_a_name():
     found = labels(n=3, model=[net, net(), net()])
-    assert re.fullmatch(r"(model=Sequential \w{8},){2}model=net", ",".join(found))
+    assert found == ["model=net", "model=Sequential #2", "model=Sequential #3"]
     assert [key.fits({"model": "Sequential"}) for key in dsgd.load_runs("out")].count(True) == 2
 
 
 @pytest.mark.slow
-def test_networkx_graphs_are_named_by_their_edges():
-    found = labels(topology=[nx.cycle_graph(4), nx.path_graph(4), nx.star_graph(3)])
-    assert re.fullmatch(r"(graph=3 edges \w{8},){2}graph=4 edges", ",".join(found))
+def test_the_graphs_of_a_list_of_runs_are_named_by_their_edges():
+    graphs = [nx.cycle_graph(4), nx.path_graph(4), nx.star_graph(3)]
+    dsgd.sweep([dsgd.Run(topology=graph, steps=1) for graph in graphs], "out")
+    assert dsgd.load_runs("out").values_of("graph") == ["4 edges", "3 edges #1", "3 edges #2"]
 
 
 def test_a_setting_that_one_command_leaves_out_shows_its_value(dsgd_command):

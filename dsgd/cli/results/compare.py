@@ -10,7 +10,7 @@ from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.stored.opening import comparable_records
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
-from dsgd.study.analysis.loading import Reading, count_states
+from dsgd.study.analysis.loading import Reading, count_states, indexed_runs, results_of, run_labels
 from dsgd.study.analysis.selections import recorded_selection
 from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from dsgd.reports.comparison import Comparison
     from dsgd.reports.pages import Table
+    from dsgd.storage.run_record import Record
 
 MOST_COLUMNS = 5  # with more runs, each run is a row instead of a column
 
@@ -46,7 +47,8 @@ def compared(
     outputs = Outputs(out, csv, svg)
     outputs.check()
     records = comparable_records([record_of(folder, network) for folder in folders])
-    found = comparison(records, [network_in(record) for record in records], [*map(recorded_selection, records)])
+    networks, selections = [*map(network_in, records)], [*map(recorded_selection, records)]
+    found = comparison(records, networks, selections, _swept_names(records), run_labels(folders))
     means = None
     if all(map(holds_runs, given)):
         means = table_of_means(finished := finished_runs(reading := Reading(given, replaced), network))
@@ -58,6 +60,16 @@ def compared(
     figures = [figure for _, figures in found.figures for figure in figures] if svg else []
     written = ({} if out is None else {"report": str(out)}) | export(figures, found.tables, outputs, out)
     return _values(found) | written, f"{means}\n\n" * bool(means) + _text(found, written)
+
+
+def _swept_names(records: Sequence[Record]) -> dict[str, list[Any]]:
+    """Return the settings as a sweep from Python has named them, with a value for each run; none if it has not."""
+    runs = indexed_runs([record.path for record in records])
+    keys = [*results_of(records, runs=[*runs.values()])]
+    if not keys[0]._alias or not any(run.entry.key for run in runs.values()):
+        return {}
+    decided = dict(keys[0].following).keys() - {name for run in runs.values() for name in run.entry.key}
+    return {name: [dict(key.shown)[name] for key in keys] for name, _ in keys[0].shown if name not in decided}
 
 
 def _runs_in(folder: Path, replaced: bool) -> list[Path]:

@@ -27,6 +27,7 @@ from dsgd.reports.models import CENTRALIZED, FAIR_TWIN, SCALE_NOTES, SETTINGS, M
 from dsgd.reports.paper import ENDINGS, check_ending, save
 from dsgd.storage.safe_yaml import read_text
 from dsgd.study.analysis.first_seeds import first_seeds
+from dsgd.study.analysis.loading import run_labels
 from dsgd.study.geometry import FinishedRun, measure_runs
 from dsgd.study.run_store import holds_runs
 from dsgd.training.engine.evaluation.trained_model import recalibrated
@@ -80,7 +81,8 @@ def draw_landscape(asked: Asked, surface: bool, **parameters: Any) -> tuple[Fact
     drawing = draw_landscapes(runs, metric.kind, surface, asked.width, _labels(asked, runs))
     title = "Loss landscapes"
     if len(runs) == 1:
-        title = f"Landscape of {Path(models[0]['run_dir']).resolve().name}, step {models[0]['step']}"
+        folder = Path(models[0]["run_dir"]).resolve()
+        title = f"Landscape of {run_labels([folder]).get(folder) or folder.name}, step {models[0]['step']}"
     _write(drawing, asked.out, title, caption_of(runs, metric.kind))
     found, text = _summary(models, ["seed", "loss_least", "loss_greatest"])
     notes = [*SCALE_NOTES]
@@ -166,10 +168,11 @@ def _finished_runs(asked: Asked, load: Callable[[Path], tuple[Run, Snapshot]]) -
         refuse(next(iter(settings)), "got it for single runs; expected a sweep or an equivalence to select from")
 
     load_code(*asked.code, folders[0] if len(folders) == 1 else None)
-    names = [folder.resolve().name for folder in folders]
+    labels = run_labels(folders)
+    names = [labels.get(folder) or folder.resolve().name for folder in folders]
     runs = []
     for folder, name in zip(folders, names, strict=True):
-        title = str(folder) if names.count(name) > 1 else ""
+        title = str(folder) if names.count(name) > 1 else labels.get(folder, "")
         for label, path, twins in first_seeds(folder, settings, title, alone=len(folders) == 1):
             twin_params = partial(read_twins, path) if asked.step is None else None
             runs.append(FinishedRun(label, partial(load, path), twin_params, twins, path))

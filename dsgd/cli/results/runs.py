@@ -14,6 +14,7 @@ from dsgd.diagnosis import Symptom
 from dsgd.quantities import BEST, LISTING_COLUMNS
 from dsgd.reports.part_names import named_in
 from dsgd.reports.selection import AT_BEST, Selection, is_derived, reported_columns, selection_notes
+from dsgd.study.analysis.loading import run_labels
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.training.settings.problems import ConfigError, one_line
 
@@ -59,6 +60,11 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
     columns |= {BEST + name: label + AT_BEST for name, label in columns.items()}
     names = reported_columns(names, selections, [*map(_metrics, runs)])
     heads = ["folder", "status", "steps", *(columns[name] for name in names), "age"]
+    labels = run_labels([Path(one["folder"]) for one in found])
+    # The runs of a sweep take each other's places, to stand in its order.
+    by_path = {Path(one["folder"]): one for one in found}
+    swept = iter(labels)
+    found = [by_path[next(swept) if path in labels else path] for path in by_path]
     heads.append("warning" if any("symptoms" in one for one in found) else "")
     lines = [
         [
@@ -75,6 +81,10 @@ def in_lines(found: Sequence[Facts], root: Path) -> str:
         ]
         for one in found
     ]
+    if labels:
+        heads.insert(-1, "settings")
+        for line, one in zip(lines, found, strict=True):
+            line.insert(-1, labels.get(Path(one["folder"]), ""))
     return output.with_notes(output.columns([heads, *lines]), selection_notes(names, selections))
 
 
@@ -126,6 +136,9 @@ def _shown(found: Facts) -> str:
 def _of_run(found: Facts) -> str:
     """Format a run's status, configuration and last measurements."""
     head = {"folder": found["folder"], "status": found["status"], "steps": _extent(found)}
+    folder = Path(found["folder"])
+    if label := run_labels([folder]).get(folder):
+        head["settings"] = label
     if epochs := found.get("config", {}).get("epochs"):
         head["epochs"] = epochs
     if seconds := found.get("config", {}).get("seconds"):
@@ -165,7 +178,7 @@ def _spelled(part: Any) -> str:
     """Format a part of a configuration on one line: its name and parameters, inner parts by name alone."""
     if not isinstance(part, dict):
         return output.cell(part)
-    knobs = {name: value for name, value in part.items() if name != "name" and value is not None}
+    knobs = {name: value for name, value in part.items() if name not in ("name", "sha256") and value is not None}
     words = (f"{name}={_brief(value)}" for name, value in knobs.items())
     return " ".join([*([str(part["name"])] if "name" in part else []), *words])
 

@@ -24,6 +24,7 @@ from dsgd.reports.selection import selection_notes
 from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import arms_of, value_text
 from dsgd.study.analysis.first_seeds import lowest_seeds
+from dsgd.study.analysis.loading import run_label
 from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
 from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
@@ -177,9 +178,7 @@ def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], rep
         history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else derived[key]
         own = [] if key is None else diagnose(history, reading.records[run.path].config)
         symptoms += [own] * (key is not None)
-        shown = [f"{k}={value_text(v)}" for k, v in (key.shown if key else ()) if v is not None and k != "state"]
-        # The label of an earlier command, or of a list of runs, may lack settings that tell the runs apart.
-        label = " ".join(shown) if key and shown and "folder" not in dict(key.shown) else run.entry.label
+        label = run_label(run, key) if key else run.entry.label
         rows.append([label, run.state, *(one.of(history) for one in finals), ", ".join(one.name for one in own)])
         every = max(1, math.ceil((len(history) - 1) / MOST_EVALUATIONS))
         lines = [[output.cell(row.get(k)) for k in ("step", *metrics)] for row in (*history[:-1:every], *history[-1:])]

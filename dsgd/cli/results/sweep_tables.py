@@ -21,8 +21,9 @@ from dsgd.statistics import mean_over_seeds
 from dsgd.storage.run_index import Request
 from dsgd.storage.run_record import Record, flat
 from dsgd.study.analysis.keys import Key, setting_name
-from dsgd.study.analysis.loading import results_of
+from dsgd.study.analysis.loading import requested_keys
 from dsgd.study.analysis.selections import read_selection, selection_of
+from dsgd.study.analysis.stored_names import in_swept_order, is_from_python
 from dsgd.study.run_store import (
     LENGTHS,
     RESULTS,
@@ -95,6 +96,8 @@ def cached_summary(folder: Path, requests: Sequence[Request]) -> Row:
 
 
 def _counted(listed: Sequence[StoredRun]) -> list[StoredRun]:
+    if all(map(is_from_python, listed)):
+        listed = in_swept_order(listed)
     return [run for run in listed if not run.replaced]
 
 
@@ -106,10 +109,24 @@ def _summary(folder: Path, listed: Sequence[StoredRun], outcomes: Sequence[Row])
         if values and values != run.entry.key:
             label = str(Key(**values))
         rows.append({"label": label, "values": values, "folder": str(run.path) if run.entry.name else ""} | outcome)
-    if not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
+    if all(map(is_from_python, runs)):
+        rows = _with_numbers_ascending(rows)
+    elif not any(run.request.command if run.request.order else run.entry.key for run in runs):  # no order was typed
         rows.sort(key=lambda row: [(0, v) if number_in(v) is not None else (1, str(v)) for v in row["values"].values()])
     finished = bool(runs) and all(row["state"] in (*RESULTS, "unsupported") for row in rows)
     return {"folder": str(folder), "finished": finished, "table": table_of(rows), "runs": rows}
+
+
+def _with_numbers_ascending(rows: Sequence[Row]) -> list[Row]:
+    """Sort rows as `dsgd table` does: numbers ascend, and names keep the order of the sweep."""
+    places: dict[str, int] = {}
+
+    def place(name: str, value: Any) -> tuple[int, float]:
+        if number_in(value) is not None:
+            return 0, value
+        return 1, places.setdefault(f"{name}={value}", len(places))
+
+    return sorted(rows, key=lambda row: [place(name, value) for name, value in row["values"].items()])
 
 
 def _swept_values(runs: Sequence[StoredRun], listed: Sequence[StoredRun]) -> list[Row]:
@@ -130,7 +147,7 @@ def _swept_values(runs: Sequence[StoredRun], listed: Sequence[StoredRun]) -> lis
     records = {i: Record(r.path, r.entry.config, [], [], {}, {}, False) for i, r in enumerate(runs) if r.entry.config}
     if by_command and _tell_apart(typed, runs) and not mixes_losses([*records.values()]):
         return typed
-    keys = [*results_of([*records.values()])]
+    keys = requested_keys([runs[i] for i in records])
     spellings = _spellings(listed, keys)
     shown = {}
     for i, key in zip(records, keys, strict=True):

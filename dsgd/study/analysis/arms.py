@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from dsgd.errors import KnobError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
-from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
+from dsgd.study.analysis.keys import FULL_PATHS, Key, columns_of, labels_of, selectors, setting_name, settings_of
 from dsgd.targets import did_you_mean
 from dsgd.training.recipe.lr_scaling import LrScaling
 
@@ -140,8 +140,22 @@ class Arms:
 def resolved(keys: Collection[Key], names: Names) -> Names:
     """Return an option's settings, in any spelling that trains them, by the names that the keys have."""
     if isinstance(names, Mapping):
-        return {setting_name(keys, name): values for name, values in names.items()}
+        return {setting_name(keys, name): _as_shown(keys, name, values) for name, values in names.items()}
     return setting_name(keys, names) if isinstance(names, str) else [setting_name(keys, name) for name in listed(names)]
+
+
+def _as_shown(keys: Collection[Key], spelling: str, values: Sequence[Any] | None) -> Sequence[Any] | None:
+    """Return an option's values as the keys show them: the name for an object, or for a label of dsgd 0.5."""
+    renamed = [key for key in keys if key._alias or labels_of(key) != dict(key.settings)]
+    if values is None or not renamed:
+        return values
+    name = setting_name(keys, spelling)
+    shown = []
+    for value in listed(values):
+        wanted = selection(keys, {spelling: value})
+        labels = dict.fromkeys(settings_of(key).get(name) for key in renamed if key.fits(wanted))
+        shown += [*labels] or [value]
+    return shown
 
 
 def resolve_options(keys: Collection[Key], options: Options, *fields: str) -> Options:
@@ -156,20 +170,23 @@ def selection(keys: Collection[Key], settings: Mapping[str, Any]) -> dict[str, A
     for spelling, wanted in settings.items():
         if (name := setting_name(keys, spelling)) in found:
             raise bad_value(spelling, wanted, f"one spelling of the setting {name}, not two")
-        found[name] = wanted
-        if not any((name, wanted) in key.settings for key in keys):
-            values = (value for key in keys for own, value in key.settings if own == name)
-            found[name] = next((one for one in values if _means(wanted, one)), wanted)
+        meant = (name, wanted)
+        if not any(meant in selectors(key) for key in keys):
+            names = (name, setting_name([key._alias for key in keys if key._alias], spelling))
+            pairs = (pair for key in keys for pair in selectors(key) if pair[0] in names)
+            meant = next((pair for pair in pairs if _means(wanted, pair[1])), meant)
+        found.update([meant])
     return found
 
 
 def no_run_with(keys: Collection[Key], settings: Mapping[str, Any]) -> str:
     """Return the message for a filter that selects no run."""
     got = f"got no run with {Key(**settings)}"
+    offered = [columns_of(key) if key._alias else labels_of(key) for key in keys]
     for name, wanted in selection(keys, settings).items():
-        values = [*dict.fromkeys(as_typed(value) for key in keys for own, value in key.settings if own == name)]
+        values = [*dict.fromkeys(as_typed(settings[name]) for settings in offered if name in settings)]
         if not values:
-            return got + _expected_setting(keys, name, [own for key in keys for own, _ in key.settings])
+            return got + _expected_setting(keys, name, [own for settings in offered for own in settings])
         if as_typed(wanted) not in values:
             return f"{got}{did_you_mean(wanted, values)}; expected a value of {name}: {', '.join(values)}"
     return f"{got}; expected settings of one of {len(keys)} runs"
@@ -205,7 +222,7 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
                 runs = [(settings, key) for settings, key in runs if settings.get(name) in orders[name]]
                 if not runs:
                     raise bad_value(option, {name: wanted}, "values that some run has, with the others asked for")
-    following = dict.fromkeys(name for key in results for name, _ in key.following)
+    following = dict.fromkeys(name for key in spelled for name, _ in key.following)
     shown = dict.fromkeys([*(name for key in spelled for name, _ in key.shown), *filter(RATES.__contains__, following)])
     keys = [key for _, key in runs]
     return Arms(
@@ -216,12 +233,25 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
 def _spelled_as_asked(keys: Sequence[Key], asked: Iterable[Names]) -> Sequence[Key]:
     """Show a part by its single settings if an option names one, as in x="share" or {"compressor": ["top_k"]}."""
     wanted = {name: names[name] if isinstance(names, Mapping) else None for names in asked for name in listed(names)}
+    if all(key._alias for key in keys):
+        shown = {name for key in keys for name, _ in key.shown}
+        recorded = {name for key in keys for name, _ in key.paths}
+        if wanted.keys() - shown and wanted.keys() <= recorded:
+            keys = [*map(_as_recorded, keys)]
     for part in {part for key in keys for part, _ in key.joined}:
         inner = {name for key in keys for name, _ in dict(key.joined).get(part, ())} - {part}
         texts = [dict(key.shown).get(part) for key in keys]
         if inner & wanted.keys() or any(value not in texts for value in listed(wanted.get(part) or ())):
             keys = [key.spelled_out(part) for key in keys]
     return keys
+
+
+def _as_recorded(key: Key) -> Key:
+    """Return an equal key that shows a loaded run's recorded settings in place of the keywords of its sweep."""
+    alias, values = key._alias or key, settings_of(key)
+    names = [name for name, _ in key.paths if name in dict(alias.shown + key.shown)]
+    key = key.shown_as(Key(**{name: values[name] for name in [*dict(alias.shown), *names]}))
+    return key.followed_by(dict(alias.following)).joining({part: dict(own) for part, own in alias.joined})
 
 
 def _in_order(values: Iterable[Any]) -> list[Any]:

@@ -10,7 +10,7 @@ from dsgd.quantities import FULL_EPSILON
 from dsgd.reports.selection import Selection
 from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.arms import unset, value_text
-from dsgd.study.analysis.keys import Key, setting_name
+from dsgd.study.analysis.keys import Key, columns_of, setting_name
 from dsgd.study.analysis.outcomes import diverged
 from dsgd.study.analysis.per_node import NODE, NodeHistories, as_runs
 
@@ -63,7 +63,7 @@ def nodes_frame(nodes: NodeHistories, selections: Mapping[Key, Selection]) -> pd
 
 def _settings(keys: Sequence[Key]) -> dict[str, list[Any]]:
     """Return the values of each setting: first under the names that trained the runs, then all others that differ."""
-    own, typed = [dict(key.settings + key.shown) for key in keys], [dict(key.typed) for key in keys]
+    own, typed = [columns_of(key) for key in keys], [dict(key.typed) for key in keys]
     others = {name: [one.get(name) for one in own] for name in dict.fromkeys(name for one in own for name in one)}
     found = {}
     for spelling in dict.fromkeys(name for one in typed for name in one):

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
+from enum import Enum
+from numbers import Number
+from pathlib import PurePath
 from typing import Any
+
+import numpy as np
+
+from dsgd.reports.part_names import is_opaque
 
 # The spellings of a configuration, or of `Run`, that stand for a longer path.
 FULL_PATHS = {"topology": "topology.graph", "graph": "topology.graph", "n": "topology.n"}
@@ -32,6 +39,8 @@ class Key:
     paths: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
     # The settings of a loaded run as its sweep spelled them, for data frames.
     typed: tuple[tuple[str, Any], ...] = field(default=(), compare=False, repr=False)
+    # Other settings and values that select the run: those of dsgd 0.5, or the free keywords of a loaded run's grid.
+    _alias: Key | None = field(default=None, compare=False, repr=False)
 
     def __init__(self, **settings: Any) -> None:
         object.__setattr__(self, "settings", tuple(settings.items()))
@@ -67,6 +76,11 @@ class Key:
         object.__setattr__(key, "typed", tuple(typed))
         return key
 
+    def _with_alias(self, alias: Key | None) -> Key:
+        key = copy(self)
+        object.__setattr__(key, "_alias", alias)
+        return key
+
     def spelled_out(self, part: str) -> Key:
         """Return an equal key that shows the single settings of a part in place of its short name."""
         # A parameter that follows from the kind of part adds nothing to its name.
@@ -78,7 +92,8 @@ class Key:
         """Return the key without a setting and, if that is a part, without its parameters. The rest is shown alike."""
         gone = {part, *dict(dict(self.joined).get(part, ()))}
         shown, following = ({k: v for k, v in some if k not in gone} for some in (self.shown, self.following))
-        key = self.without([*gone]).shown_as(Key(**shown)).followed_by(following)
+        key = self._with_alias(None).without([*gone]).shown_as(Key(**shown)).followed_by(following)
+        key = key._with_alias(self._alias and self._alias.without_part(part))
         return key.joining({name: dict(own) for name, own in self.joined if name != part})
 
     def extended(self, name: str, value: Any) -> Key:
@@ -86,7 +101,7 @@ class Key:
         key = copy(self)
         for own in ("settings", "shown"):
             object.__setattr__(key, own, (*vars(self)[own], (name, value)))
-        return key
+        return key._with_alias(self._alias and self._alias.extended(name, value))
 
     def chosen(self) -> Key:
         """Return the key without the settings that follow from others, and those that this run does not have."""
@@ -94,7 +109,7 @@ class Key:
         return Key(**{name: value for name, value in self.settings if name not in following and value is not None})
 
     def __getitem__(self, name: str) -> Any:
-        settings = dict(self.settings)
+        settings = dict(selectors(self))
         return settings[name if name in settings else setting_name([self], name)]
 
     def keys(self) -> list[str]:
@@ -103,24 +118,75 @@ class Key:
 
     def fits(self, settings: Mapping[str, Any]) -> bool:
         """Return True if the key has all these settings."""
-        return settings.items() <= dict(self.settings).items()
+        pairs = selectors(self)
+        return all(pair in pairs for pair in settings.items())
 
     def without(self, names: Sequence[str]) -> Key:
         """Return the key without the settings of these names."""
+        alias = self._alias
+        if alias and {*names} & {*alias.keys()} - {*self.keys()}:
+            return alias.without(names)
         key = Key(**{name: value for name, value in self.settings if name not in names})
+        key = key.shown_as(Key(**{name: label for name, label in labels_of(self).items() if name not in names}))
+        key = key._with_alias(alias and alias.without(names))
         typed = (one for one in self.typed if setting_name([self], one[0]) not in names)
         key = key._with_paths(self.paths, typed) if self.paths else key
         return key.followed_by(dict(self.following)) if self.following else key
 
     def __str__(self) -> str:
         # Labels are stored and must differ, which the short texts of two runs need not.
-        values = {name: repr(value) if hasattr(value, "with_settings") else value for name, value in self.settings}
+        values = {name: repr(one) if hasattr(one, "with_settings") else one for name, one in labels_of(self).items()}
         return " ".join(f"{name}={value}" for name, value in values.items())
+
+
+def is_plain(value: Any) -> bool:
+    """Return True for a value that needs no name, because it prints briefly."""
+    if isinstance(value, tuple | list | frozenset):
+        return all(map(is_plain, value))
+    is_dtype_or_device = type(value).__name__ in ("dtype", "device")
+    return is_dtype_or_device or isinstance(value, str | Number | np.generic | PurePath | Enum | range | None)
+
+
+def hashable(value: Any) -> Any:
+    """Return a recorded setting's value as one that a key can have."""
+    if isinstance(value, list):
+        return tuple(map(hashable, value))
+    return str(value) if isinstance(value, dict) else value
+
+
+def labels_of(key: Key) -> dict[str, Any]:
+    """Return the settings of a key with names in place of objects."""
+    shown = dict(key.shown)
+    return {name: value if is_plain(value) else shown.get(name, value) for name, value in key.settings}
+
+
+def selectors(key: Key) -> tuple[tuple[str, Any], ...]:
+    """Return each setting and value that selects a run. A setting may have several values, the key's own one last."""
+    if key._alias is None:
+        return key.shown + key.settings
+    decided = tuple(pair for pair in key.following if pair[0] in dict(key._alias.shown))
+    return decided + selectors(key._alias) + key.shown + key.settings
+
+
+def current_key(keys: Iterable[Key], key: Key) -> Key:
+    """Return the one of the keys that another stands for, by its alias or its names. Raise KeyError if none does."""
+    for own in keys:
+        if isinstance(own, Key) and key in (own._alias or own, Key(**labels_of(own))):
+            return own
+    raise KeyError(key)
+
+
+def columns_of(key: Key) -> dict[str, Any]:
+    """Return the settings for a DataFrame: all that select the run, except digests and the entries of a matrix."""
+    values, paths = settings_of(key), dict(key.paths)
+    names = dict(key.settings + key.shown + selectors(key))
+    return {name: values[name] for name in names if name in dict(key.shown) or not is_opaque(paths.get(name, ""))}
 
 
 def settings_of(key: Key) -> dict[str, Any]:
     """Return all settings that a reader can name, with their values as tables show them."""
-    return dict(key.following + key.settings + key.shown)
+    aliased = settings_of(key._alias) if key._alias else {}
+    return aliased | dict(key.following + key.settings + key.shown)
 
 
 def setting_name(keys: Collection[Key], spelling: str) -> str:
@@ -141,4 +207,6 @@ def setting_name(keys: Collection[Key], spelling: str) -> str:
         # A grid names a setting freely, most often by the end of its path. Its seed is the run's, not the graph's.
         or [name for name, path in full.items() if not paths[name] and name != "seed" and asked.endswith(f".{path}")]
     )
+    if len(found) > 1:  # a loaded run may have both the sweep's spelling and the recorded one
+        found = [name for name in found if paths[name]]
     return found[0] if len(found) == 1 else spelling

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections import Counter
 from dataclasses import replace
@@ -11,12 +12,14 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import one_line
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
-from dsgd.storage.run_index import Entry, Request
+from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.run_index import INDEX, Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record
-from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates
-from dsgd.study.analysis.keys import FULL_PATHS
+from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
+from dsgd.study.analysis.keys import FULL_PATHS, hashable
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
+from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
 from dsgd.study.run_store import (
     RESULTS,
@@ -25,7 +28,9 @@ from dsgd.study.run_store import (
     StoredRun,
     holds_runs,
     is_rival,
+    listed_runs,
     read_contents,
+    read_requests,
     read_store,
     settings_text,
 )
@@ -59,7 +64,18 @@ def load_runs(*folders: str | Path, replaced: bool = False) -> Results:
     """
     reading = Reading([*map(Path, folders)], replaced)
     reading.check(RESULTS)
-    return reading.results(RESULTS)
+    results = reading.results(RESULTS)
+    # Released programs print `grid(make, graph=["ring", "star"])`, which names nothing, in the order of the folders.
+    if all(map(_has_free_keyword, reading.runs)) and not any(key._alias for key in results):
+        reading.runs = [run for _, runs in reading.folders for run in sorted(runs, key=lambda run: run.path)]
+        return reading.results(RESULTS)
+    return results
+
+
+def _has_free_keyword(run: StoredRun) -> bool:
+    """Return True for a run whose key has a factory's keyword that is no setting of `Run` or of an equivalence."""
+    settings = {*run.entry.config, *LATER_SETTINGS, "n", "lr", "batch"}
+    return is_from_python(run) and any(name.partition(".")[0] not in settings for name in run.entry.key)
 
 
 class Reading:
@@ -77,16 +93,19 @@ class Reading:
     def __init__(self, folders: Sequence[Path], replaced: bool = False, apart: Sequence[str] = ()) -> None:
         self.folders, self.warnings = list[tuple[Path, list[StoredRun]]](), list[str]()
         self.records: dict[Path, Record] = {}
+        indexed = indexed_runs(folders)
         for folder in folders:
             if holds_runs(folder):
                 store = read_store(folder, [FULL_PATHS.get(name, name) for name in apart])
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
                 runs = [run for run in runs if not is_rival(run.entry)]
-                if not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
+                if all(map(is_from_python, runs)):
+                    runs = in_swept_order(runs)
+                elif not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
                     runs.sort(key=lambda run: run.path)
                 self.warnings += store.warnings
             else:
-                runs = [StoredRun(folder, Entry(folder.name, folder.name), Request(), read_contents(folder))]
+                runs = [replace(indexed[folder], contents=read_contents(folder))]
             for i, run in enumerate(runs):
                 try:
                     if run.contents.rows or run.state == "finished" or run.path == folder:
@@ -138,11 +157,50 @@ class Reading:
         if any(run.state in UNFINISHED for run in runs):
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
-        found, swept = results_of(records, _typed_settings(runs)), {run.path: run.entry.key for run in runs}
+        found, swept = results_of(records, _typed_settings(runs), runs), {run.path: run.entry.key for run in runs}
         known = [(swept[path], dict(key.shown)) for key, (path, _) in found._recorded.items()]
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found
+
+
+def indexed_runs(paths: Sequence[Path]) -> dict[Path, StoredRun]:
+    """Return the runs in these folders, each with its entry in the index if a call from Python has requested it."""
+    listed = {}
+    for folder in {path.resolve().parent.parent for path in paths}:
+        if (folder / INDEX).is_dir():
+            listed |= {run.path: run for run in listed_runs(folder, read_requests(folder)[0]) if is_from_python(run)}
+    runs = {}
+    for path in paths:
+        single = StoredRun(path, Entry(path.name, path.name), Request(), Contents("waiting"))
+        runs[path] = replace(listed.get(path.resolve(), single), path=path, replaced="")
+    return runs
+
+
+def requested_keys(runs: Sequence[StoredRun]) -> list[Key]:
+    """Return the keys of runs in any state, from the index alone."""
+    records = [Record(run.path, run.entry.config, [], [], {}, {}, False) for run in runs]
+    records = [_as_requested(one, run) if is_from_python(run) else one for one, run in zip(records, runs, strict=True)]
+    return [*results_of(records, runs=runs)]
+
+
+def run_labels(paths: Sequence[Path]) -> dict[Path, str]:
+    """Return the settings of those runs whose folders are named by digests, in the order of their sweeps."""
+    asked = {path.resolve(): path for path in paths}
+    labels = {}
+    for folder in dict.fromkeys(path.parent.parent for path in asked if re.match("[0-9a-f]{20}", path.name)):
+        runs = [run for run in listed_runs(folder, read_requests(folder)[0]) if run.entry.config]
+        counted = [run for run in in_swept_order(runs) if not run.replaced and is_from_python(run)]
+        for run, key in zip(counted, requested_keys(counted), strict=True):
+            labels[run.path] = run_label(run, key)
+        labels |= {run.path: run.entry.label for run in runs if run.path not in labels}
+    return {asked[path]: one_line(label) for path, label in labels.items() if path in asked}
+
+
+def run_label(run: StoredRun, key: Key) -> str:
+    """Name a run by its key. The label of an earlier call, or of a list of runs, may lack settings that differ."""
+    shown = [f"{name}={value_text(value)}" for name, value in key.shown if value is not None and name != "state"]
+    return " ".join(shown) if shown and "folder" not in dict(key.shown) else run.entry.label
 
 
 def _typed_settings(runs: Sequence[StoredRun]) -> list[dict[str, Any]]:
@@ -150,7 +208,7 @@ def _typed_settings(runs: Sequence[StoredRun]) -> list[dict[str, Any]]:
     typed = [run.request.fixed | run.entry.key for run in runs]
     swept = {name for run in runs for name in run.entry.key}
     swept |= {name for name in set().union(*typed) if len({repr(one.get(name)) for one in typed}) > 1}
-    return [{name: _value(value) for name, value in one.items() if name in swept} for one in typed]
+    return [{name: hashable(value) for name, value in one.items() if name in swept} for one in typed]
 
 
 def _as_requested(record: Record, run: StoredRun) -> Record:
@@ -186,11 +244,13 @@ def _unsupported_key(swept: Mapping[str, Any], known: Sequence[tuple[dict[str, A
             pairs = {(repr(values.get(name)), settings[setting]) for values, settings in known}
             if len(pairs) == len(spelled := dict(pairs)) and repr(value) in spelled:
                 shown[setting] = spelled[repr(value)]
-    return Key(**{name: _value(value) for name, value in swept.items()}).shown_as(Key(**shown))
+    return Key(**{name: hashable(value) for name, value in swept.items()}).shown_as(Key(**shown))
 
 
-def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = ()) -> Results:
-    """Return the histories of the runs. Runs with equal settings are told apart by `folder`."""
+def results_of(
+    records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (), runs: Sequence[StoredRun] = ()
+) -> Results:
+    """Return the histories of the records, named as the `runs` are. Equal settings are told apart by `folder`."""
     # It loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.recording.stored.opening import comparable_records
 
@@ -218,6 +278,7 @@ def results_of(records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (
         .joining(_joined(named, differing, i)): records[i]
         for i, (key, shown) in enumerate(zip(*(_keys(records, one, taken) for one in (differing, named)), strict=True))
     }
+    found = dict(zip(named_keys([*found], runs), found.values(), strict=True))
     return Results(
         {key: record.rows for key, record in found.items()},
         {key: (record.path, None) for key, record in found.items()},
@@ -243,7 +304,7 @@ def _joined(
     """Return a run's single settings of each part that `named` has as one text, all by their short names."""
     return {
         short(part, named): {
-            short(name, differing): _value(values[run])
+            short(name, differing): hashable(values[run])
             for name, values in differing.items()
             if f"{name}.".startswith(f"{part}.")
         }
@@ -270,7 +331,7 @@ def _following(
     for name, values in differing.items():
         parts = [part for part in differing if part.endswith(".name") and name.startswith(part.removesuffix("name"))]
         if not name.endswith(".name") and is_decided(name, arm if name in rates else parts):
-            found[short(name, [*differing, *taken])] = [*map(_value, values)]
+            found[short(name, [*differing, *taken])] = [*map(hashable, values)]
     if configs and RATE not in differing and (rate := rate_in(configs[0])) is not None:
         found[short(RATE, [*differing, RATE])] = [rate] * len(configs)
     return found | scaled_rates(configs)
@@ -278,12 +339,9 @@ def _following(
 
 def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]], taken: Sequence[str]) -> list[Key]:
     names = {name: short(name, [*differing, *taken]) for name in differing}
-    keys = [Key(**{names[name]: _value(values[i]) for name, values in differing.items()}) for i in range(len(records))]
+    keys = [
+        Key(**{names[name]: hashable(values[i]) for name, values in differing.items()}) for i in range(len(records))
+    ]
     if len(set(map(str, keys))) < len(keys):
         keys = [Key(**dict(key.settings), folder=str(record.path)) for key, record in zip(keys, records, strict=True)]
     return keys
-
-
-def _value(value: Any) -> Any:
-    """Return a setting's value as one that can be a key."""
-    return tuple(map(_value, value)) if isinstance(value, list) else str(value) if isinstance(value, dict) else value

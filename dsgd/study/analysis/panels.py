@@ -29,7 +29,7 @@ from dsgd.study.analysis.arms import (
     unset,
     value_text,
 )
-from dsgd.study.analysis.keys import setting_name
+from dsgd.study.analysis.keys import selectors, setting_name
 from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
 from dsgd.targets import SECONDS
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from dsgd.study.analysis.histories import History
-    from dsgd.study.analysis.keys import Key
+    from dsgd.study.analysis.keys import Key, selectors
 
 MOST_TICKS = 6  # with more values of a setting the axis has ticks of its own
 MOST_BANDS = 5  # more blend into grey
@@ -174,7 +174,7 @@ def setting_on_x(results: Mapping[Key, History], x: str) -> str:
     """Return the keys' name of the setting that `x` spells; empty if `x` is none, such as the step."""
     measured = any(x in row for rows in results.values() for row in rows)
     name = x if measured else setting_name(results, x)
-    return name if any(name in dict(key.settings + key.shown) for key in results) else ""
+    return name if any(name in dict(selectors(key)) for key in results) else ""
 
 
 def over_seconds(results: Mapping[Key, History], x: str) -> bool:
@@ -204,11 +204,11 @@ def panel(
         InputError: No run has such a column or setting.
     """
     look = look or Look()
-    own = {name for key in results for name, _ in key.shown + key.settings}
+    own = {name for key in results for name, _ in selectors(key)}
     arms = arms_of(results, **look.settings, x=[x] * (x in own))
     percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
     y = outcome(arms.histories, column, percent)
-    hidden = set(arms.following) - {name for key in results for name, _ in key.settings}
+    hidden = set(arms.following) - {name for key in results if not key._alias for name, _ in key.settings}
     # Colours and dashes are given out over all runs, so that all panels have the same.
     named = replace(arms, names=[name for name in arms.names if name not in apart])
     curves, scheme = _curves(named, look, x if x in own else "", hidden)

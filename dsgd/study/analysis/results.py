@@ -40,7 +40,9 @@ from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
+from dsgd.study.analysis.keys import columns_of, current_key, labels_of, selectors
 from dsgd.study.analysis.measured import Measured as Measured
+from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
 from dsgd.study.analysis.outcomes import measured_columns, names_epochs
 from dsgd.study.analysis.per_node import NodeHistories, node_histories
@@ -90,6 +92,7 @@ def grid(
     >>> print(*runs, sep=", ")
     n=8 seed=0, n=8 seed=1, n=16 seed=0, n=16 seed=1
     """
+    make, values = taking_names(make, values)
     keys = [Key(**dict(zip(values, combination, strict=True))) for combination in product(*values.values())]
     found: dict[Key, Any] = {}
     for key in keys:
@@ -187,7 +190,7 @@ class Results(Mapping[Key, History]):
 
     def _differing_in(self, *options: Names) -> Results:
         """Return the runs, together with the replaced ones if only these differ in a setting that an option names."""
-        own, wider = ({name for key in runs for name, _ in key.settings} for runs in (self, self._fallback or ()))
+        own, wider = ({name for key in runs for name, _ in selectors(key)} for runs in (self, self._fallback or ()))
         asked = {name for option in options for name in listed(resolved(self._fallback or (), option))}
         if self._fallback and (names := (wider - own) & asked):
             warnings.warn(f"using replaced runs too, since only they differ in {min(names)}", stacklevel=3)
@@ -251,6 +254,8 @@ class Results(Mapping[Key, History]):
             warnings.warn(f"{len(lost)} of {len(self)} runs diverged and are left out{first}", stacklevel=3)
 
     def __getitem__(self, key: Key) -> History:
+        if key not in self._histories:
+            key = current_key(self, key)
         return self._histories[key]
 
     def __iter__(self) -> Iterator[Key]:
@@ -405,7 +410,7 @@ class Results(Mapping[Key, History]):
         self._warn_of_divergence()  # their last rows have no measurements
         self._warn_of_epsilon(FULL_EPSILON)
         runs = self._with_derived() if any(one.active for one in self._selections().values()) else self
-        frame = pd.DataFrame([{**dict(key.settings), **rows[-1]} for key, rows in runs.items()])
+        frame = pd.DataFrame([{**columns_of(key), **labels_of(key), **rows[-1]} for key, rows in runs.items()])
         return frame[sorted(frame, key=is_derived)]
 
     def to_dataframe(self, *, per_node: bool = False) -> pd.DataFrame:

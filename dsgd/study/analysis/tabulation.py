@@ -303,7 +303,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
         if name in RATES:
             return name in own or bool(values - {Constant().lr, None})
         # The parameters of a part belong to its name; a list of all settings has them too.
-        return layout.is_list or (len(values) > 1 and name not in arms.following)
+        return layout.is_list or (len(values) > 1 and (name == "n" or name not in arms.following))
 
     fitting = [name for name in left if arms.decide([*rows, *columns], name)]
     shown = [*filter(is_telling, fitting)] if layout.show is None else listed(layout.show)

@@ -17,6 +17,7 @@ from dsgd.errors import KnobError, bad_value
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
 from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.names import with_names
 from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.recipe.learning_rates import LearningRate, Warmup
@@ -234,7 +235,7 @@ def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
     if options["batches"] and swept & {"batch", "batch_size"}:
         raise KnobError("batches", "got total batch sizes and a sweep over the batch size; expected one of the two")
     plans = {}
-    for key, run in runs.items():
+    for key, run in with_names(runs).items():
         with naming(key):
             plans[key] = Plan(run, extended=True, curves=True, final_models=True, **options)
             _ = plans[key].runs  # a setting may refuse twins

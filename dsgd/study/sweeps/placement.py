@@ -26,7 +26,7 @@ from dsgd.storage.run_folder import SUMMARY, TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
-from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.keys import Key, labels_of
 from dsgd.study.run_store import LENGTHS, settings_text
 from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
@@ -155,7 +155,7 @@ def plain_settings(key: object) -> dict[str, Any]:
             return jsonable(value)
         return ADDRESS.sub("", repr(value) if isinstance(value, Run) else str(value))
 
-    return dict(plain(dict(key.settings) if isinstance(key, Key) else {"label": key}))
+    return dict(plain(labels_of(key) if isinstance(key, Key) else {"label": key}))
 
 
 def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:

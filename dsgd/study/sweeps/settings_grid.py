@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import product
 from typing import Any
 
@@ -11,13 +11,12 @@ import numpy as np
 
 from dsgd.config.checks import check_run
 from dsgd.errors import ConfigError, KnobError, bad_value
-from dsgd.reports.settings import as_typed
 from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
+from dsgd.study.analysis.names import Named, labelled
 from dsgd.training.run import Run, derive
 from dsgd.training.settings.lost_values import stated_values
 from dsgd.training.settings.parameters import without
-from dsgd.training.settings.parts import PLAIN, plain, type_hints
-from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.parts import plain, type_hints
 from dsgd.training.settings.run_fields import LISTS
 from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import Task
@@ -143,8 +142,7 @@ def _name_in(key: Key, name: str) -> str:
 def _swept_values(name: str, given: Any) -> dict[Any, Any]:
     """Return the values of a swept setting by their labels; empty for a single value."""
     values = given
-    has_names = isinstance(given, list) and type(given) is not list  # a copy would lose those of `dsgd.named`
-    if not has_names:
+    if not isinstance(given, Named):  # a copy would lose the names
         given = plain_containers(given)
         if not (isinstance(given, list | range) or (isinstance(given, np.ndarray) and given.ndim == 1)):
             return {}
@@ -154,25 +152,7 @@ def _swept_values(name: str, given: Any) -> dict[Any, Any]:
             if name == "metrics" or len(values) < 2:
                 return {}
             raise bad_value(name, given, "a list of lists: [[a, b]] gives every run both, and [[a], [b]] sweeps them")
-    swept = dict(zip(_labels(values), values, strict=True))
+    swept = labelled(values)
     if not values or len(swept) < len(values):
         raise bad_value(name, given, "one or more values, each once")
     return swept
-
-
-def _labels(values: Sequence[Any]) -> list[Any]:
-    """Return hashable labels that are the same in every process. Objects get their name, numbered if it repeats."""
-
-    def label(one: Any) -> Any:
-        if isinstance(one, Mapping):
-            return as_typed({name: label(inner) for name, inner in one.items()})
-        if isinstance(one, list | tuple):
-            return tuple(map(label, one))
-        if isinstance(one, PLAIN) or type(one) in PARTS:
-            return one
-        return getattr(getattr(one, "func", one), "__name__", type(one).__name__)
-
-    labels = [*map(label, values)]
-    return [
-        f"{one} #{i + 1}" if labels.count(one) > 1 and one is not values[i] else one for i, one in enumerate(labels)
-    ]

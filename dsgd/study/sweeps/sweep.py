@@ -16,6 +16,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.arms import rate_in, scaled_rates
+from dsgd.study.analysis.names import with_names, with_sizes
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import SWEEP, read_contents
 from dsgd.study.sweeps import StudyError
@@ -142,6 +143,7 @@ class SweepJob:
     @classmethod
     def of(cls, named: Mapping[Key, Run], **fields: Any) -> SweepJob:
         """Return the job for the runs of `dsgd.grid`, in which an exception stands for a skipped combination."""
+        named = with_names(named)
         skipped = {str(key): str(run) for key, run in named.items() if isinstance(run, Exception)}
         runs = {str(key): run for key, run in named.items() if str(key) not in skipped}
         _warn_of_late_binding(runs)
@@ -179,7 +181,7 @@ class SweepJob:
         """Return the measurements of the runs. Raise StudyError if some have failed."""
         if swept.error:
             raise swept.error
-        runs = _with_rates({self.keys[label]: run for label, run in self.runs.items()})
+        runs = with_sizes(_with_rates({self.keys[label]: run for label, run in self.runs.items()}))
         recorded = {key: (swept.folders[str(key)], run) for key, run in runs.items()}
         histories = {key: read_contents(path).rows for key, (path, _) in recorded.items()}
         return Results(histories, recorded, unsupported={self.keys[one]: why for one, why in self.unsupported.items()})

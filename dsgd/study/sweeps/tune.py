@@ -21,6 +21,7 @@ from dsgd.metrics import Accuracy
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
 from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.jobs import Trainer, execute
@@ -159,6 +160,7 @@ def tune(
     if not isinstance(search, str) or search not in given:
         raise bad_value("search", search, f"the name of the argument with the values to try; {_given(given)}")
     tried, values = checked_values(search, given.pop(search)), given
+    make, values = taking_names(make, values)
     arms = _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):

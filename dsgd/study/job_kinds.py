@@ -28,7 +28,7 @@ SAME = "  # with the same other arguments"
 KINDS = {
     "study": Kind("dsgd.study.runner:StudyJob", "study", own_files=("study.json", "runs.jsonl")),
     "sweep": Kind("dsgd.study.sweeps.sweep:SweepJob", "run", "dsgd.sweep(runs, out={!r})", shared=True),
-    "tuning": Kind("dsgd.study.sweeps.tune:TuningJob", "tune", "dsgd.tune(make, out={!r})" + SAME, "tuning", True),
+    "tuning": Kind("dsgd.study.sweeps.tuning_job:TuningJob", "tune", "dsgd.tune(..., out={!r})" + SAME, "tuning", True),
     "equivalence": Kind(
         "dsgd.study.equivalence.measure:EquivalenceJob", "equivalence", "dsgd.equivalence(run, out={!r})" + SAME
     ),

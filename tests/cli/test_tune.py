@@ -29,7 +29,7 @@ def scoring(monkeypatch):
             ends = {key: {"diverged": 1.0} if score(key) is None else {ACCURACY: score(key)} for key in named}
             return Results({key: [{"step": 0, ACCURACY: 0.0}, {"step": 3} | end] for key, end in ends.items()})
 
-        monkeypatch.setattr("dsgd.study.sweeps.tune.train_runs", train)
+        monkeypatch.setattr("dsgd.study.sweeps.tuning_job.train_runs", train)
 
     return use
 

@@ -153,7 +153,7 @@ def test_index_lists_keep_their_examples_except_those_held_out(tmp_path, monkeyp
     task = dsgd.Task(from_torch(*[TensorDataset(x / 64, torch.arange(48) % 2)] * 2), IndexLists(str(file)))
     tried, train = [], dsgd.study.sweeps.sweep.train_runs
     monkeypatch.setattr(
-        "dsgd.study.sweeps.tune.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
+        "dsgd.study.sweeps.tuning_job.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
     )
     dsgd.tune(lambda lr: replace(on_digits(lr), task=task), lr=[0.1, 0.2], validation=16, widen=0)
 

@@ -18,7 +18,7 @@ from dsgd.cli.train.dry_run import tell_cost
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
 from dsgd.config import content_of
-from dsgd.config.sweeps import Sweep, key_of
+from dsgd.config.sweeps import key_of
 from dsgd.config.typed_settings import TypedSettings
 from dsgd.errors import ConfigError
 from dsgd.storage.files import write_atomically
@@ -29,11 +29,18 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import read_requests
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.tune import HELD_OUT, Scored, TuningJob, checked_values, format_scores
-from dsgd.study.sweeps.tuning import RATES
+from dsgd.study.sweeps.tuning_job import (
+    HELD_OUT,
+    Scored,
+    TuningJob,
+    checked_values,
+    format_scores,
+    is_seed,
+    tuned_setting,
+)
 
 
-@job_errors("validation", "maximize", "minimize", "widen")
+@job_errors("validation", "maximize", "minimize", "widen", "search")
 def conduct(
     settings: TypedSettings,
     options: dict[str, Any],
@@ -71,16 +78,16 @@ def job_of(
 ) -> TuningJob:
     """Return the job that tunes one swept setting for each combination of the others."""
     sweep, config, confirm_on = settings.sweep, points[0].config, options["confirm_on"]
-    name = _searched(sweep, options["search"])
-    # Every kind of seed is averaged over, also that of a random graph.
-    seeds = {key: texts for key, texts in sweep.swept.items() if key.endswith("seed")}
+    swept = {key: [sweep.values({key: text})[key] for text in texts] for key, texts in sweep.swept.items()}
+    name = tuned_setting(swept, options["search"], "lr=0.1,0.2,0.4")
+    seeds = {key: texts for key, texts in sweep.swept.items() if is_seed(key)}
     by = [key for key in sweep.swept if key not in (name, *seeds)]
     seeds.setdefault("seed", (str(config.run.seed),))
     new_seeds = re.findall(r"\d+", confirm_on or "")
     if confirm_on and (not re.fullmatch(r"seed=\d+(,\d+)*", confirm_on) or {*new_seeds} & {*seeds["seed"]}):
         raise ConfigError(f"--confirm-on: got {confirm_on!r}; expected new seeds, such as seed=100,101")
 
-    values = checked_values(name, [sweep.values({name: text})[name] for text in sweep.swept[name]])
+    values = checked_values(name, swept[name])
     with suppress(ConfigError):  # clip_norm=1,2 may go on to 0.5, but local_steps=1,2 may not
         settings.config(points[0].choice | {name: str(values[0] + 0.5)})
         values = [*map(float, values)]
@@ -99,31 +106,28 @@ def job_of(
 
 def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Scored) -> None:
     """Print the best values, and the commands that train with them. Raise StudyError if an arm has none."""
-    assert isinstance(job.make, TypedSettings)
-    settings, (choices, criterion, found) = _with_tuned_file(job.make, folder / TUNING), outcome
-    sweep, name, by = settings.sweep, job.setting, next(iter(job.grids)).keys()
+    (choices, criterion, found), name, by = outcome, job.setting, next(iter(job.grids)).keys()
+    # A tuning that Python has begun has no command line from which final commands could be made.
+    settings = _with_tuned_file(job.make, folder / TUNING) if isinstance(job.make, TypedSettings) else None
     metric = re.sub(r"\btest_", "validation_", criterion.name)
-    # The best value is partly the luck of the seeds that chose it, so the final runs get as many new ones.
-    seeds = [int(sweep.values({"seed": text})["seed"]) for text in job.others["seed"]]
-    unused = 1 + max([*seeds, *map(int, job.confirm_on.get("seed", ()))])
-    final_seeds = ",".join(str(unused + k) for k in range(len(seeds)))
     rows, lines = list[dict[str, Any]](), [[*by, f"best {name}", f"{metric} by {name}"]]
     for arm in job.grids:
         typed, choice = dict(arm.settings), choices.get(arm)
         if choice is None:
             lines.append([*typed.values(), "-", "unsupported"])
             continue
-        lines.append([*typed.values(), output.cell(choice.best), format_scores(choice, criterion.sign)])
+        lines.append([*map(str, typed.values()), output.cell(choice.best), format_scores(choice, criterion.sign)])
         scores = [
             {"value": value, "score": criterion.sign * mean, "failed": value in choice.failed}
             for value, mean in choice.means.items()
         ]
-        words = sweep.overrides(typed | {name: str(choice.best)})
-        words = [word for word in words if key_of(word) != "seed"]
-        words.append(f"seed={final_seeds}")
-        final = sweep_command(replace(settings, words=words), folder, workers=workers)
-        command = None if choice.best is None else shlex.join(final) + storage_option(folder)
-        rows.append({"values": sweep.values(typed), "best": choice.best, "scores": scores, "command": command})
+        row = {"values": typed, "best": choice.best, "scores": scores, "command": None}
+        if settings:
+            row["values"] = settings.sweep.values(typed)
+        if settings and choice.best is not None:
+            final = _with_new_seeds(job, settings, typed | {name: str(choice.best)})
+            row["command"] = shlex.join(sweep_command(final, folder, workers=workers)) + storage_option(folder)
+        rows.append(row)
     said = [*job.warnings(choices, criterion, found, "--widen", "--confirm-on seed=A,B")]
     size = job.validation
     examples = "that of the data"
@@ -142,6 +146,14 @@ def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Sco
     job.check(choices, StudyError)
 
 
+def _with_new_seeds(job: TuningJob, settings: TypedSettings, choice: dict[str, str]) -> TypedSettings:
+    """Return the settings of an arm's final runs. Its best value is partly the luck of the seeds that chose it."""
+    seeds = [int(settings.sweep.values({"seed": text})["seed"]) for text in job.others["seed"]]
+    unused = 1 + max([*seeds, *map(int, job.confirm_on.get("seed", ()))])
+    words = [word for word in settings.sweep.overrides(choice) if key_of(word) != "seed"]
+    return replace(settings, words=[*words, f"seed={','.join(str(unused + k) for k in range(len(seeds)))}"])
+
+
 def _with_tuned_file(settings: TypedSettings, folder: Path) -> TypedSettings:
     """Return the settings with a file that has what was tuned: the user's, or a new one if that has changed since."""
     with suppress(ConfigError):
@@ -151,18 +163,3 @@ def _with_tuned_file(settings: TypedSettings, folder: Path) -> TypedSettings:
     write_atomically(copy, to_text(settings.content))
     output.say(f"{settings.file} has changed since the tuning began; {copy} has the settings that were tuned")
     return replace(settings, file=str(copy))
-
-
-def _searched(sweep: Sweep, search: str | None) -> str:
-    """Return the key to tune. Raise ConfigError if there is none, or if the choice is ambiguous."""
-    numeric = [
-        key
-        for key, texts in sweep.swept.items()
-        if not key.endswith("seed") and all(type(sweep.values({key: text})[key]) in (int, float) for text in texts)
-    ]
-    if not numeric:
-        raise ConfigError("got nothing to tune; expected a setting with several numbers, such as lr=0.1,0.2,0.4")
-    found = [search] if search else [key for key in numeric if key in RATES] or numeric
-    if len(found) > 1 or found[0] not in numeric:
-        raise ConfigError(f"--search: got {search or 'none'}; expected the setting to tune: {' or '.join(numeric)}")
-    return found[0]

@@ -9,10 +9,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from dsgd.config import load
-from dsgd.config.program_parts import program_parts
 from dsgd.ensemble.gpu_errors import is_fatal
-from dsgd.errors import ConfigError, KnobError
+from dsgd.errors import ConfigError, KnobError, bad_value
 from dsgd.models.own import Own
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
@@ -21,7 +19,7 @@ from dsgd.reports.figures import standalone
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_state import state_of
-from dsgd.study.analysis.keys import Key
+from dsgd.study.analysis.keys import Key, hashable
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import answer_of
@@ -40,11 +38,11 @@ from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of
 from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
+from dsgd.study.sweeps.described_runs import describe_runs, restore_runs
 from dsgd.study.sweeps.jobs import Trainer, execute
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
+from dsgd.study.sweeps.settings_grid import runs_of, split_arguments
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
-from dsgd.training.provenance import plugins
-from dsgd.training.provenance.own_parts import described
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run, twin_names
 from dsgd.training.settings.guessed_calls import corrects_calls
@@ -60,9 +58,9 @@ PDF, CURVES_PDF, COMPARISON_PDF, LATEX = "answer.pdf", "accuracy.pdf", "comparis
 Plans = Mapping[Key, Plan]  # by the swept settings
 
 
-@corrects_calls("dsgd.equivalence(dsgd.Run({settings}), {own})", Run)
+@corrects_calls("dsgd.equivalence({grid}, {own})", Run)
 def equivalence(
-    run: Run | Mapping[Key, Run],
+    run: Run | Mapping[Key, Run] | Mapping[str, Any] | None = None,
     *,
     seeds: int = 5,
     batches: Iterable[int] = (),
@@ -80,6 +78,7 @@ def equivalence(
     checkpoint_every: int = 0,
     track: Sequence[str] = (),
     storage: str | Path | None = None,
+    **settings: Any,
 ) -> Found:
     """Compare D-SGD's accuracy and sharpness with centralized training's, and measure how much SAM explains.
 
@@ -87,8 +86,9 @@ def equivalence(
     The run's own twins join them; its metrics are replaced.
 
     Args:
-        run: Any run of two or more replicas. For a sweep, the runs of `dsgd.grid`, without a setting for the seed.
-        seeds: The number of seeds, from the run's seed on. Intervals need two or more.
+        run: An optional run of two or more replicas. Or several, as `dsgd.tune` and `dsgd.grid` return them. Or a dict
+            of `settings`.
+        seeds: The number of seeds, from the run's seed on. Intervals need two or more. `seed=range(3)` sets both.
         batches: Total batches, each a multiple of n; all take the run's steps. Without them, the run's own batch.
         rate: The learning rate is "fixed", "scaled" by a batch over the run's own total batch, or by the "sqrt" of
             that. A run with `lr_scaling` follows its own rule.
@@ -107,6 +107,8 @@ def equivalence(
         track: Experiment loggers by name: tensorboard, wandb, mlflow. They need `out`.
         storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
             call continues on any machine.
+        settings: Keywords of `Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
+            ranges and `dsgd.named` are swept.
 
     Returns:
         The answer, the numbers with their intervals, and the assumptions of the theorem that the run breaks.
@@ -121,11 +123,33 @@ def equivalence(
         raise KnobError("lr_factors", f"got {lr_factors!r}; expected a list such as [0.5, 1, 2], or []")
     measured = {"points": points, "examples": examples, "orders": orders}
     twins = {"borrow_preconditioner": borrow_preconditioner, "baseline": baseline, "lr_factors": tuple(lr_factors)}
-    job = EquivalenceJob.of(run, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
+    runs: Any = run
+    if settings or isinstance(run, Mapping | None):
+        runs, settings = split_arguments("equivalence", run, settings)
+        if isinstance(settings.get("seed"), list | range):
+            settings["seed"], seeds = _first_and_count([*settings["seed"]], seeds)
+        runs = _without_common_seed(runs_of(runs, settings))
+    job = EquivalenceJob.of(runs, seeds=seeds, batches=tuple(batches), rate=rate, **measured, **twins)
     if (track or storage) and out is None:
         raise ConfigError(f"out: missing; {'track' if track else 'storage'} needs the folder of the runs")
     options: dict[str, Any] = {"workers": workers, "track": track, "shows_progress": progress, "storage": storage}
     return execute(job, out, Execution(backend=named_backend(backend), keeping=Keeping(checkpoint_every), **options))
+
+
+def _first_and_count(swept: list[int], seeds: int) -> tuple[int, int]:
+    """Return the seeds of `seed=range(3)` as the run's seed and the argument `seeds`."""
+    if not (swept and isinstance(swept[0], int)) or swept != [*range(swept[0], swept[0] + len(swept))]:
+        raise bad_value("seed", swept, "consecutive seeds, such as range(5)")
+    if seeds not in (Plan.seeds, len(swept)):
+        raise bad_value("seeds", seeds, f"{len(swept)}, the number of values of seed")
+    return swept[0], len(swept)
+
+
+def _without_common_seed(runs: Mapping[Any, Run]) -> Mapping[Any, Run]:
+    """Drop the seed from the keys if it is the same in all, as in the runs of a tuning on one seed."""
+    if all(isinstance(key, Key) for key in runs) and len({dict(key).get("seed") for key in runs} - {None}) == 1:
+        return {key.without(["seed"]): run for key, run in runs.items()}
+    return runs
 
 
 @dataclass(frozen=True)
@@ -145,15 +169,13 @@ class EquivalenceJob:
         return [plan.first for plan in self.plans.values()]
 
     def describe(self) -> dict[str, Any]:
-        runs = [[plain_settings(key), described(plan.run) | plugins.recorded()] for key, plan in self.plans.items()]
-        return {"runs": runs, "options": self.options}
+        return {"runs": describe_runs({key: plan.run for key, plan in self.plans.items()}), "options": self.options}
 
     @classmethod
     def restore(cls, description: Mapping[str, Any]) -> EquivalenceJob | None:
-        if any(program_parts(config) for _, config in description["runs"]):
-            return None
-        runs = {Key(**_with_tuples(key)): load(config).run for key, config in description["runs"]}
-        return cls.of(runs, **_with_tuples(description["options"]))
+        runs = restore_runs(description["runs"])
+        options = {name: hashable(value) for name, value in description["options"].items()}
+        return cls.of(runs, **options) if runs else None
 
     def conduct(self, trainer: Trainer) -> Found:
         """Train the missing runs, and write the report unless the folder is temporary."""
@@ -177,12 +199,6 @@ class EquivalenceJob:
             facts |= {"finished": True, "runs": len(_own_folders(placed)), "versions": host.versions()}
             write_atomically(folder / EQUIVALENCE, run_folder.to_json(facts | found.summary(), indent=2) + "\n")
         return found
-
-
-def _with_tuples(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {name: _with_tuples(item) for name, item in value.items()}
-    return tuple(map(_with_tuples, value)) if isinstance(value, list) else value
 
 
 def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> str:

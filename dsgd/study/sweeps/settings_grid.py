@@ -107,6 +107,16 @@ class SettingsGrid:
             warnings.warn(f"topology: got graphs of {sizes} nodes; give n to set the size of named ones", stacklevel=1)
 
 
+def split_arguments(function: str, first: Any, settings: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Return the run or the runs that a call begins with, if any, and its settings. A dict of settings joins these."""
+    if not isinstance(first, Run | Mapping | None):
+        raise TypeError(f"{function}() got a {type(first).__name__} in place of a Run")
+    items = first.items() if isinstance(first, Mapping) else ()
+    if items and all(isinstance(key, str) and not isinstance(value, Run | Exception) for key, value in items):
+        return None, dict(items, **settings)
+    return first, dict(settings)
+
+
 def runs_of(runs: Run | Mapping[Any, Run] | None, settings: Mapping[str, Any]) -> dict[Key, Run]:
     """Return the grid of the settings for no run, for one, or for each of several, whose keys it extends."""
     if not isinstance(runs, Mapping):

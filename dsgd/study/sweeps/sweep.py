@@ -22,6 +22,7 @@ from dsgd.study.run_store import SWEEP, read_contents
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import Trainer, execute
 from dsgd.study.sweeps.placement import Placed, place
+from dsgd.study.sweeps.settings_grid import runs_of, split_arguments
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.upgrade import index_old_runs
 from dsgd.training.engine.observers import as_observers
@@ -39,8 +40,8 @@ if TYPE_CHECKING:
 
 @corrects_calls("dsgd.sweep({grid}, {own})", Run, out="runs/sweep")
 def sweep(
-    runs: Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any],
-    out: str | Path,
+    runs: Run | Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any] | None = None,
+    out: str | Path | None = None,
     *,
     backend: Backend | Mapping[str, Any] | str | None = None,
     workers: int = 1,
@@ -52,6 +53,7 @@ def sweep(
     checkpoint_minutes: float = 10.0,
     final_state_mb: float = 32.0,
     storage: str | Path | None = None,
+    **settings: Any,
 ) -> Results:
     """Train many runs, each in a folder of its own, and return their measurements.
 
@@ -60,10 +62,9 @@ def sweep(
     length, evaluation, or the contents of code and data. Runs with other settings are added.
 
     Args:
-        runs: The runs by their keys, as `dsgd.grid` returns them. In a list they get the keys `Key(run=0)` and so on.
-            Or a dict of settings, named as for `dsgd.train` or the command line, whose lists are swept:
-            `{"lr": [0.1, 0.01], "optimizer.momentum": [0, 0.9], "steps": 100}`.
-        out: The folder for all runs.
+        runs: An optional run, as in `dsgd.sweep(run, seed=range(3), out=...)`. Or several: those of `dsgd.tune` or
+            `dsgd.grid`, or a list, whose runs get the keys `Key(run=0)` and so on. Or a dict of `settings`.
+        out: The folder for all runs; it is required.
         backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
         workers: The processes that train at the same time, on GPUs or from 32 runs on. A script that sets it needs
             `if __name__ == "__main__":` around its calls.
@@ -77,6 +78,8 @@ def sweep(
         final_state_mb: The largest final training state that is kept, so that a run can get more steps.
         storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
             call continues on any machine.
+        settings: Keywords of `Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
+            ranges and `dsgd.named` are swept.
 
     Returns:
         The measurements of all runs, to select and compare by their settings.
@@ -84,12 +87,15 @@ def sweep(
     Raises:
         StudyError: Some runs failed or diverged. The others are finished, and the next call trains the missing ones.
     """
-    named: dict[Any, Any] = dict(runs) if isinstance(runs, Mapping) else {Key(run=i): run for i, run in enumerate(runs)}
-    if named and all(isinstance(key, str) and not isinstance(one, Run | Exception) for key, one in named.items()):
-        from dsgd.study.sweeps.settings_grid import runs_of  # it imports YAML
-
-        named = runs_of(None, named)
-    job = SweepJob.of(named, keyed=isinstance(runs, Mapping), accepts_divergence=accepts_divergence)
+    if out is None:
+        raise TypeError("sweep() missing 1 required argument: 'out'")
+    first: Any = runs
+    if is_list := isinstance(runs, Iterable) and not isinstance(runs, Mapping | str):
+        first = {Key(run=i): run for i, run in enumerate(first)}
+    named = runs_of(*split_arguments("sweep", first, settings))
+    if Key() in named and not isinstance(runs, Mapping):  # a later call may add seeds
+        named = {Key(seed=run.seed): run for run in named.values()}
+    job = SweepJob.of(named, keyed=bool(settings) or not is_list, accepts_divergence=accepts_divergence)
     shared = () if callable(observers) else as_observers(observers)
     execution = Execution(
         backend=named_backend(backend),

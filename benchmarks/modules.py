@@ -92,7 +92,7 @@ def learn_beside_torch(seeds: int = 5, steps: int = 600) -> None:
     found = []
     for seed in range(seeds):
         simulation = Simulation(replace(run, seed=seed), Local(run.n), CPU)
-        ours = 100 * float(simulate(simulation).history[-1]["test_accuracy_mean_model"])  # type: ignore[arg-type]
+        ours = 100 * float(simulate(simulation).history[-1]["test_accuracy_mean_model"])
         found.append((ours, 100 * _by_hand(simulation)))
         print(f"seed {seed}: ours {found[-1][0]:.2f} %, by hand {found[-1][1]:.2f} %", flush=True)
     apart = [one - other for one, other in found]

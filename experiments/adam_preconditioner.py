@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Literal
 
 from dsgd.data import DataSource, Digits
 from dsgd.errors import bad_value
@@ -39,7 +40,7 @@ question = "Under AdamW, what restores the equivalence of D-SGD and average-dire
 class Arm:
     """The replicas' `optimizer_state`, whether the twins `borrow` their second moments, and whether they are `fair`."""
 
-    optimizer_state: str
+    optimizer_state: Literal["local", "mix", "average", "mix_second_moments", "average_second_moments"]
     borrow: bool = False
     fair: bool = True
 
@@ -77,7 +78,7 @@ class Settings:
     seed: int = 3500
     data: DataSource = field(default_factory=lambda: Digits(train_size=256))
     n: int = 8
-    batch_size: int | str = "full"
+    batch_size: int | Literal["full"] = "full"
     noise: float = 1.0
     horizon: float = 0.2  # learning rate times steps
     lrs: tuple[float, ...] = (0.01, 0.005, 0.0025)

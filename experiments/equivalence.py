@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Literal
 
 from dsgd.data import ByLabel, Cifar10, DataSource, Digits, Partition, Shards
 from dsgd.errors import bad_value
@@ -85,7 +86,8 @@ class Settings:
     n: int = 16
     batch_size: int = 8
     steps: int = 400
-    dtype: str = "float64"  # in float32 the last bits would decide which of ReLU's kinks are crossed
+    # In float32 the last bits would decide which of ReLU's kinks are crossed.
+    dtype: Literal["float32", "float64"] = "float64"
     probe_size: int = 512
     rough_probe_size: int = 1432
     pairs: int = 256

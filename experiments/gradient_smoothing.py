@@ -25,6 +25,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from statistics import median
+from typing import Literal
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
 from dsgd.errors import bad_value
@@ -81,7 +82,7 @@ class Settings:
     far: Training = Training(Constant(0.3), 2)
     early: int = 50
     late: int = 400
-    dtype: str = "float64"
+    dtype: Literal["float32", "float64"] = "float64"
     examples: int = 256
     directions: int = 4
     pairs: int = 16

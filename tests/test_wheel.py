@@ -218,6 +218,7 @@ def test_a_type_checker_sees_our_types(installed, tmp_path):
     (tmp_path / "theirs.py").write_text(
         "import dsgd\nfrom topologies import Topology\n\n"
         "reveal_type(dsgd.Run(steps=3).steps)\nreveal_type(Topology('ring', 4).n)\ndsgd.Run(steps='three')\n"
+        "dsgd.train(topolgy='ring')\n"
     )
     # Reading the types of these would take mypy most of a minute.
     others = ",".join(f"{name}.*" for name in ("torch", "ray", "numpy", "scipy", "matplotlib", "pydantic", "rich"))
@@ -228,8 +229,6 @@ def test_a_type_checker_sees_our_types(installed, tmp_path):
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "MYPYPATH")}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert done.stdout.count('Revealed type is "int"') + done.stdout.count('Revealed type is "builtins.int"') == 2
-    assert (
-        'theirs.py:6: error: Argument "steps" to "Run" has incompatible type "str"; expected "int | None"'
-        in done.stdout
-    )
-    assert done.stdout.count("error:") == 1, done.stdout
+    assert "theirs.py:6: error:" in done.stdout
+    assert 'theirs.py:7: error: Unexpected keyword argument "topolgy"' in done.stdout
+    assert done.stdout.count("error:") == 2, done.stdout

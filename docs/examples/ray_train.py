@@ -43,4 +43,5 @@ if __name__ == "__main__":
         from ray.train.torch import TorchTrainer
 
         result = TorchTrainer(train_on_worker, scaling_config=ScalingConfig(num_workers=4)).fit()
+    assert result.metrics is not None
     print(f"accuracy of the averaged model {result.metrics['accuracy']:.3f}")

@@ -12,13 +12,29 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
-from docs.extension import api, commands, configuration, drawings, gallery, glossary, methods, outcomes, setting_lists
+from docs.extension import (
+    api,
+    commands,
+    configuration,
+    drawings,
+    gallery,
+    glossary,
+    methods,
+    outcomes,
+    setting_lists,
+    signatures,
+)
 from docs.extension.source import ROOT
 
 COMMAND = "python -m docs.extension"
 NOTICE = f"<!-- `{COMMAND}` writes this part. Change the code, not the text. -->"
 PART = re.compile(r"^(<!-- made: ([^>]+?) -->)\n.*?^(<!-- end of made -->)$", re.MULTILINE | re.DOTALL)
 SHEET = ROOT / "docs" / "pictures" / "graphs.svg"
+MODULES = {
+    setting_lists.PATH: setting_lists.module,
+    signatures.ARGUMENTS: signatures.arguments_module,
+    signatures.STUB: signatures.stub,
+}
 
 MAKERS: dict[str, Callable[..., str]] = {
     "overview": methods.overview,
@@ -51,8 +67,9 @@ def outdated(solve: bool) -> dict[Path, str]:
     old = {page: page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs").rglob("*.md"))}
     new = {page: filled(text, kept) for page, text in old.items()} | {SHEET: drawings.sheet()}
     old[SHEET] = SHEET.read_text(encoding="utf-8") if SHEET.is_file() else ""
-    old[setting_lists.PATH] = setting_lists.PATH.read_text(encoding="utf-8")
-    new[setting_lists.PATH] = setting_lists.module()
+    for path, write in MODULES.items():
+        old[path] = path.read_text(encoding="utf-8")
+        new[path] = write()
     return {path: text for path, text in new.items() if text != old[path]}
 
 

@@ -249,7 +249,7 @@ class Metric(Protocol):
 
     @property
     def every(self) -> int | None: ...
-    def __call__(self, snapshot: Snapshot) -> Values:
+    def __call__(self, snapshot: Snapshot) -> dict[str, Any]:
         """Return the values by column name: numbers, lists of numbers, strings or None."""
 
 

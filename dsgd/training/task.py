@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from operator import call as call_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.derived.held_out import SplitRule, with_split_rule
@@ -23,6 +23,16 @@ from topologies.arguments import about
 if TYPE_CHECKING:
     import numpy.typing as npt
     from torch import nn
+    from torch.utils.data import DataLoader, Dataset
+
+    class Array(Protocol):
+        """An array, a tensor, a sparse matrix or a table, of any library."""
+
+        @property
+        def shape(self) -> Any: ...
+
+    Split = Dataset[Any] | DataLoader[Any] | Array | tuple[Any, ...]
+    Data = DataSource | DataSet | Split | Sequence[Split] | Mapping[Any, Any] | Callable[..., Any]
 
 TASKS = DATASETS
 
@@ -38,6 +48,10 @@ class Task:
 
     data: DataSource = field(default_factory=Digits)
     partition: Partition = field(default_factory=Iid)
+
+    if TYPE_CHECKING:  # `Run` converts the arguments to the fields' types
+
+        def __init__(self, data: Data = ..., partition: Partition | str | Mapping[str, Any] = ...) -> None: ...
 
 
 @dataclass(frozen=True)

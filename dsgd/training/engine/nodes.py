@@ -53,7 +53,7 @@ class Nodes:
     own_accuracy: np.ndarray
     own_loss: np.ndarray
     indices: tuple[np.ndarray, ...]
-    class_counts: np.ndarray | None
+    class_counts: np.ndarray | Any  # with None in place of Any, every use would need a check
     counted: np.ndarray
 
     if not TYPE_CHECKING:

@@ -3,7 +3,12 @@
 from collections.abc import Callable, Mapping
 from dataclasses import field, fields, is_dataclass
 from functools import lru_cache
-from typing import Any, Literal, TypedDict, Unpack
+from inspect import Parameter, signature
+from typing import Any, Literal, TypedDict, TypeVar, Unpack
+
+from dsgd.training.settings.run_arguments import Settings
+
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 FULL = "full"
 
@@ -14,6 +19,7 @@ class Setting(TypedDict, total=False):
     since: str  # the release that added it; a folder without the setting had its default, which must never change
     read: Callable[[Any, str], Any]  # reads a configuration's value at a path, if type and choices do not suffice
     convert: Callable[[Any], Any]  # converts a Python object that stands for the value
+    accepts: str  # the argument's type (of an item, for a tuple) if it is not the field's; components' names are added
     least: float
     choices: tuple[str, ...]
     boolean: bool
@@ -32,6 +38,16 @@ def setting(default: Any, **metadata: Unpack[Setting]) -> Any:
     if callable(default):
         return field(default_factory=default, metadata=metadata)
     return field(default=default, metadata=metadata)
+
+
+def completes_settings(function: Function) -> Function:
+    """List the settings in the signature of a function that ends in `**settings`, so that notebooks complete them."""
+    declared = signature(function)
+    *options, other_keywords = declared.parameters.values()
+    names = [name for name in Settings.__annotations__ if name not in declared.parameters]
+    settings = [Parameter(name, Parameter.KEYWORD_ONLY, default=...) for name in names]
+    vars(function)["__signature__"] = declared.replace(parameters=[*options, *settings, other_keywords])
+    return function
 
 
 def spec_of(kind: type) -> type[Any]:

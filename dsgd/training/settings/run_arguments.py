@@ -1,20 +1,19 @@
-"""The arguments of `Run` as a type checker sees them: more than the types of its fields, since parts have names."""
+"""The arguments of `Run` as a type checker sees them. `make reference` writes them from training/spec.py."""
+# ruff: noqa: E501, I001, UP013
+# fmt: off
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, overload
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    import networkx as nx
-    import numpy.typing as npt
-    from torch import nn
-
+    from collections.abc import Callable
+    from collections.abc import Mapping
+    from collections.abc import Sequence
     from dsgd.algorithms import Algorithm
-    from dsgd.data import Augmentation, DataSource
+    from dsgd.data import Augmentation
     from dsgd.gossip.aggregation import Aggregation
-    from dsgd.gossip.attacks import Attack
+    from dsgd.gossip.attacks.attack import Attack
     from dsgd.gossip.links import Links
     from dsgd.gossip.strategies import Gossip
     from dsgd.gradients import Gradient
@@ -27,10 +26,91 @@ if TYPE_CHECKING:
     from dsgd.training.recipe.pretraining import Pretraining
     from dsgd.training.settings.early_stopping import EarlyStopping
     from dsgd.training.settings.twins import Twin
+    from dsgd.training.task import Array
+    from dsgd.training.task import Data
     from dsgd.training.task import Task
-    from topologies import NetworkProfile, Schedule, Topology
+    from topologies import NetworkProfile
+    from topologies import Schedule
+    from topologies import Topology
+    from torch import nn
+    import networkx as nx
 
-    Named = str | Mapping[str, Any]  # a part by its name, alone or with parameters
+    # A component by its name, alone or with parameters. Editors offer the built-in names; users register others.
+    NamedAggregation = Literal["clipped_gossip", "cs_plus", "krum", "median", "trimmed_mean", "weighted_mean"] | str | Mapping[str, Any]
+    NamedAlgorithm = Literal["ad_psgd", "adapt_then_combine", "centralized", "choco", "combine_then_adapt", "compressed_diloco", "consensus", "d2", "decentlam", "diging", "diloco", "dsgd", "exact_diffusion", "extra", "gradient_tracking", "momentum_tracking", "noloco", "overlapped_gossip", "push_sum", "qg_dsgdm", "relay_sgd", "slowmo", "sparse_loco", "sparta", "streaming_diloco"] | str | Mapping[str, Any]
+    NamedAttack = Literal["dissensus", "flipped_labels", "little_is_enough", "mimic", "noise", "none", "sign_flip"] | str | Mapping[str, Any]
+    NamedAugmentation = Literal["crop", "cutout", "flip", "mixup"] | str | Mapping[str, Any]
+    NamedGossip = Literal["adaptive", "once", "partial", "phases", "repeated", "until"] | str | Mapping[str, Any]
+    NamedGradient = Literal["asam", "average_direction", "average_direction_sam", "csam", "decor", "dp_sgd", "fisher_sam", "gsam", "imb_sam", "look_sam", "m_sam", "plain", "random_direction", "rsgs", "sam", "spectral_sam", "ssam", "tram", "unified_sam", "usam", "vasso", "weight_diversity"] | str | Mapping[str, Any]
+    NamedLearningRate = Literal["constant", "cosine", "multistep", "torch"] | str | Mapping[str, Any]
+    NamedLinks = Literal["lossy", "on_off", "participation", "reliable", "table", "together"] | str | Mapping[str, Any]
+    NamedLoss = Literal["binary_cross_entropy", "cross_entropy", "label_smoothing", "of_model", "of_task"] | str | Mapping[str, Any]
+    NamedMetric = Literal["accuracy", "class_accuracy", "consensus", "curvature", "drift", "equivalence", "explained", "features", "gauges", "gauss_newton", "gradient_noise", "head_curvature", "landscape", "merging", "perplexity", "preconditioned", "regulariser", "running_loss", "sharpness", "smoothing", "spectrum", "stability_edge", "uncertainty"] | str | Mapping[str, Any]
+    NamedModel = Literal["cnn", "cosine", "gpt", "imagenet_resnet", "linear", "mlp", "neural_lm", "quadratic", "quadratic_regression", "resnet18", "resnet20", "resnet8", "sim_bn", "transformer", "two_layer"] | str | Mapping[str, Any]
+    NamedNetworkProfile = Literal["custom", "datacenter", "lan", "mobile", "wan"] | str | Mapping[str, Any]
+    NamedOptimizer = Literal["adamw", "grouped", "lamb", "projected_sgd", "sgd", "torch"] | str | Mapping[str, Any]
+    NamedPretraining = Literal["pretrained", "saved", "scratch"] | str | Mapping[str, Any]
+    NamedSchedule = Literal["barbell", "base_k", "binary_tree", "complete", "directed_ring", "epidemic_local", "epidemic_oracle", "erdos_renyi", "explicit", "exponential", "exponential_undirected", "grid", "hypercube", "od_equidyn", "one_peer_exponential", "path", "periodic", "permuted", "post_local", "random_directed", "random_geometric", "random_matching", "random_regular", "ring", "star", "static", "torus", "watts_strogatz"] | str | Mapping[str, Any]
+    NamedTask = Literal["arrays", "cifar10", "cifar100", "digits", "emerging_classes", "fashion_mnist", "held_out", "input_noise", "label_noise", "libsvm", "long_tail", "mnist", "no_data", "regression", "resized", "river", "table", "text", "validated", "validated_on", "xor"] | str | Mapping[str, Any]
+    NamedTwin = Literal["antithetic_rotation", "asam", "average_direction", "average_direction_sam", "centralized", "csam", "decor", "dp_sgd", "fisher_sam", "gsam", "imb_sam", "look_sam", "m_sam", "own_spread", "plain", "random_direction", "rotated", "rsgs", "sam", "spectral_sam", "ssam", "tram", "unified_sam", "usam", "vasso", "weight_diversity"] | str | Mapping[str, Any]
+
+
+class Settings(TypedDict, total=False):
+    """The keywords of `Run`."""
+
+    task: Task | NamedTask | Data
+    model: Model | NamedModel | nn.Module | Callable[..., nn.Module]
+    topology: Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array
+    algorithm: str | Algorithm | NamedAlgorithm
+    local_steps: int
+    gossip: Gossip | NamedGossip
+    gradient: Gradient | NamedGradient
+    optimizer: Optimizer | NamedOptimizer | Callable[..., Any]
+    learning_rate: LearningRate | NamedLearningRate | Callable[[Any], Any] | float
+    twins: Sequence[Twin | NamedTwin] | Twin | NamedTwin
+    batch_size: int | Literal["full"]
+    gradient_noise: float
+    steps: int | None
+    seed: int
+    dtype: Literal["float32", "float64"]
+    not_finite: Literal["quarantine", "stop"]
+    measure_every: int | None
+    snapshot_every: int
+    metrics: Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any]
+    running_statistics: Literal["first", "local", "mix", "recalibrate"]
+    starts: Literal["mean", "own", "same"]
+    pretraining: Pretraining | NamedPretraining
+    loss: Loss | NamedLoss | Callable[..., Any]
+    augment: Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any]
+    clip_norm: float
+    micro_batch_size: int
+    precision: Literal["bf16", "full", "tf32"]
+    compile: bool
+    all_reduce: bool
+    plain: bool
+    fair_twins: bool
+    deterministic: bool
+    epochs: float | None
+    optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]
+    borrow_preconditioner: bool
+    local_parameters: Sequence[str] | str
+    own_tests: bool
+    keep_best: str
+    links: Links | NamedLinks | Sequence[Links | NamedLinks]
+    network: NetworkProfile | NamedNetworkProfile | None
+    attack: Attack | NamedAttack | None
+    aggregation: Aggregation | NamedAggregation | None
+    seconds: float | None
+    early_stopping: EarlyStopping | Mapping[str, Any] | None
+    fusion: Literal["always", "auto", "never"]
+    lr_scaling: LrScaling | Mapping[str, Any] | str | None
+    max_staleness: int | None
+    n: int | None
+    lr: float | None
+
+
+# Only a call with `**mapping` can supply `_unpacked`. A checker does not know its keys, so cannot check its values.
+AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "n": Any, "lr": Any}, total=False)
 
 
 class RunArguments:
@@ -38,56 +118,65 @@ class RunArguments:
 
     if TYPE_CHECKING:
 
+        @overload
         def __init__(
             self,
-            task: Task | DataSource | Callable[..., Any] | Sequence[Any] | Named = ...,
-            model: Model | nn.Module | Callable[..., nn.Module] | Named = ...,
-            topology: Schedule | Topology | nx.Graph[Any] | npt.ArrayLike | Named = ...,
-            algorithm: Algorithm | Named = ...,
+            task: Task | NamedTask | Data = ...,
+            model: Model | NamedModel | nn.Module | Callable[..., nn.Module] = ...,
+            topology: Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array = ...,
+            algorithm: str | Algorithm | NamedAlgorithm = ...,
             local_steps: int = ...,
-            gossip: Gossip | Named = ...,
-            gradient: Gradient | Named = ...,
-            optimizer: Optimizer | Callable[..., Any] | Named = ...,
-            learning_rate: LearningRate | Callable[[Any], Any] | Named | float = ...,
-            twins: Sequence[Twin | Named] = ...,
-            batch_size: int | str = ...,
+            gossip: Gossip | NamedGossip = ...,
+            gradient: Gradient | NamedGradient = ...,
+            optimizer: Optimizer | NamedOptimizer | Callable[..., Any] = ...,
+            learning_rate: LearningRate | NamedLearningRate | Callable[[Any], Any] | float = ...,
+            twins: Sequence[Twin | NamedTwin] | Twin | NamedTwin = ...,
+            batch_size: int | Literal["full"] = ...,
             gradient_noise: float = ...,
             steps: int | None = ...,
             seed: int = ...,
-            dtype: str = ...,
-            not_finite: str = ...,
+            dtype: Literal["float32", "float64"] = ...,
+            not_finite: Literal["quarantine", "stop"] = ...,
             measure_every: int | None = ...,
             snapshot_every: int = ...,
-            metrics: Sequence[Metric | Named] = ...,
-            running_statistics: str = ...,
-            starts: str = ...,
-            pretraining: Pretraining | Named = ...,
-            loss: Loss | Callable[..., Any] | Named = ...,
-            augment: Sequence[Augmentation | Callable[[Any], Any] | Named] = ...,
+            metrics: Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any] = ...,
+            running_statistics: Literal["first", "local", "mix", "recalibrate"] = ...,
+            starts: Literal["mean", "own", "same"] = ...,
+            pretraining: Pretraining | NamedPretraining = ...,
+            loss: Loss | NamedLoss | Callable[..., Any] = ...,
+            augment: Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any] = ...,
             clip_norm: float = ...,
             micro_batch_size: int = ...,
-            precision: str = ...,
+            precision: Literal["bf16", "full", "tf32"] = ...,
             compile: bool = ...,
             all_reduce: bool = ...,
             plain: bool = ...,
             fair_twins: bool = ...,
             deterministic: bool = ...,
             epochs: float | None = ...,
-            optimizer_state: str = ...,
+            optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"] = ...,
             borrow_preconditioner: bool = ...,
-            local_parameters: Sequence[str] = ...,
+            local_parameters: Sequence[str] | str = ...,
             own_tests: bool = ...,
             keep_best: str = ...,
-            links: Links | Named | Sequence[Links | Named] = ...,
-            network: NetworkProfile | Named | None = ...,
-            attack: Attack | Named | None = ...,
-            aggregation: Aggregation | Named | None = ...,
+            links: Links | NamedLinks | Sequence[Links | NamedLinks] = ...,
+            network: NetworkProfile | NamedNetworkProfile | None = ...,
+            attack: Attack | NamedAttack | None = ...,
+            aggregation: Aggregation | NamedAggregation | None = ...,
             seconds: float | None = ...,
             early_stopping: EarlyStopping | Mapping[str, Any] | None = ...,
-            fusion: str = ...,
-            lr_scaling: LrScaling | Named | None = ...,
+            fusion: Literal["always", "auto", "never"] = ...,
+            lr_scaling: LrScaling | Mapping[str, Any] | str | None = ...,
             max_staleness: int | None = ...,
             *,
             n: int | None = None,
             lr: float | None = None,
         ) -> None: ...
+        @overload
+        def __init__(
+            self,
+            *arguments: Any,
+            _unpacked: object,
+            **settings: Unpack[AnySettings],
+        ) -> None: ...
+        def __init__(self, *arguments: Any, **settings: Any) -> None: ...

@@ -1,0 +1,539 @@
+# The package as editors and type checkers see it. `make reference` writes this file; see docs/extension/signatures.py.
+# ruff: noqa: E501, I001
+# fmt: off
+
+from collections.abc import Iterator
+from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
+import numpy.typing as npt
+from dsgd.training.settings.run_arguments import AnySettings
+from collections.abc import Callable
+from collections.abc import Iterable
+from collections.abc import Mapping
+from collections.abc import Sequence
+from dsgd import algorithms as algorithms
+from dsgd import backends as backends
+from dsgd import cli as cli
+from dsgd import config as config
+from dsgd import data as data
+from dsgd import ensemble as ensemble
+from dsgd import gossip as gossip
+from dsgd import gradients as gradients
+from dsgd import introspection as introspection
+from dsgd import metrics as metrics
+from dsgd import models as models
+from dsgd import parallel as parallel
+from dsgd import recording as recording
+from dsgd import reports as reports
+from dsgd import selftest as selftest
+from dsgd import storage as storage
+from dsgd import study as study
+from dsgd import training as training
+from dsgd._version import __version__ as __version__
+from dsgd.algorithms import Algorithm
+from dsgd.backends import Backend
+from dsgd.config import load_config as load_config
+from dsgd.data import Augmentation
+from dsgd.errors import ConfigError as ConfigError
+from dsgd.errors import Diverged as Diverged
+from dsgd.errors import GpuError as GpuError
+from dsgd.errors import UserError as UserError
+from dsgd.gossip.aggregation import Aggregation
+from dsgd.gossip.attacks.attack import Attack
+from dsgd.gossip.links import Links
+from dsgd.gossip.strategies import Gossip
+from dsgd.gradients import Gradient
+from dsgd.gradients.torch_optimizer import Wrapped as Wrapped
+from dsgd.gradients.torch_optimizer import wrap as wrap
+from dsgd.metrics import Metric
+from dsgd.metrics import probe as probe
+from dsgd.models import Model
+from dsgd.quantities import quantity_of as quantity_of
+from dsgd.recording.timing import clock as clock
+from dsgd.study.analysis.loading import load_runs as load_runs
+from dsgd.study.analysis.one_run import load as load
+from dsgd.study.analysis.results import Key
+from dsgd.study.analysis.results import Results
+from dsgd.study.analysis.results import grid as grid
+from dsgd.study.equivalence.found import Found
+from dsgd.study.equivalence.plan import LR_FACTORS
+from dsgd.study.equivalence.plan import Rate
+from dsgd.study.geometry import plot_landscapes as plot_landscapes
+from dsgd.study.geometry import plot_spectra as plot_spectra
+from dsgd.study.sweeps.criteria import Compared
+from dsgd.study.sweeps.tune import Tuned
+from dsgd.training.engine.loop import Result as Result
+from dsgd.training.recipe.learning_rates import LearningRate
+from dsgd.training.recipe.losses import Loss
+from dsgd.training.recipe.lr_scaling import LrScaling
+from dsgd.training.recipe.optimizers import Optimizer
+from dsgd.training.recipe.pretraining import Pretraining
+from dsgd.training.run import Run as Run
+from dsgd.training.settings.early_stopping import EarlyStopping
+from dsgd.training.settings.registry import register as register
+from dsgd.training.settings.run_arguments import NamedAggregation
+from dsgd.training.settings.run_arguments import NamedAlgorithm
+from dsgd.training.settings.run_arguments import NamedAttack
+from dsgd.training.settings.run_arguments import NamedAugmentation
+from dsgd.training.settings.run_arguments import NamedGossip
+from dsgd.training.settings.run_arguments import NamedGradient
+from dsgd.training.settings.run_arguments import NamedLearningRate
+from dsgd.training.settings.run_arguments import NamedLinks
+from dsgd.training.settings.run_arguments import NamedLoss
+from dsgd.training.settings.run_arguments import NamedMetric
+from dsgd.training.settings.run_arguments import NamedModel
+from dsgd.training.settings.run_arguments import NamedNetworkProfile
+from dsgd.training.settings.run_arguments import NamedOptimizer
+from dsgd.training.settings.run_arguments import NamedPretraining
+from dsgd.training.settings.run_arguments import NamedSchedule
+from dsgd.training.settings.run_arguments import NamedTask
+from dsgd.training.settings.run_arguments import NamedTwin
+from dsgd.training.settings.twins import Twin
+from dsgd.training.task import Array
+from dsgd.training.task import Data
+from dsgd.training.task import Task as Task
+from pathlib import Path
+from topologies import NetworkProfile
+from topologies import Schedule
+from topologies import Topology
+from torch import nn
+import networkx as nx
+
+_Value = TypeVar("_Value", covariant=True)
+
+# Unlike `list`, it admits a list of a narrower type. Unlike `Sequence`, it admits no tuple, which is not swept.
+class _List(Protocol[_Value]):
+    def __iter__(self) -> Iterator[_Value]: ...
+    def reverse(self) -> None: ...
+
+_Swept: TypeAlias = _Value | _List[_Value] | npt.NDArray[Any]
+
+# An observer needs only one of its methods.
+class _Has_stepped(Protocol):
+    def stepped(self, *arguments: Any, **details: Any) -> object: ...
+
+class _Has_measured(Protocol):
+    def measured(self, *arguments: Any, **details: Any) -> object: ...
+
+class _Has_snapshotted(Protocol):
+    def snapshotted(self, *arguments: Any, **details: Any) -> object: ...
+
+class _Has_event(Protocol):
+    def event(self, *arguments: Any, **details: Any) -> object: ...
+
+class _Has_stop_training(Protocol):
+    def stop_training(self, *arguments: Any, **details: Any) -> object: ...
+
+_Observer: TypeAlias = _Has_stepped | _Has_measured | _Has_snapshotted | _Has_event | _Has_stop_training
+
+class _AnyKeywords(AnySettings, total=False):
+    accepts_divergence: Any
+    backend: Any
+    baseline: Any
+    batches: Any
+    by: Any
+    checkpoint_every: Any
+    checkpoint_minutes: Any
+    confirm_on: Any
+    device: Any
+    examples: Any
+    final_state_mb: Any
+    lr_factors: Any
+    make: Any
+    maximize: Any
+    minimize: Any
+    observers: Any
+    orders: Any
+    out: Any
+    points: Any
+    progress: Any
+    rate: Any
+    resume: Any
+    run: Any
+    runs: Any
+    search: Any
+    seeds: Any
+    storage: Any
+    track: Any
+    tune_on: Any
+    validation: Any
+    widen: Any
+    workers: Any
+
+@overload
+def train(
+    run: Run | None = None,
+    *,
+    device: str = "auto",
+    observers: Iterable[_Observer] = (),
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    out: str | Path | None = None,
+    resume: bool = False,
+    track: Sequence[Literal["mlflow", "tensorboard", "wandb"]] = (),
+    checkpoint_every: int = 0,
+    checkpoint_minutes: float = 10.0,
+    final_state_mb: float = 32.0,
+    progress: bool = False,
+    storage: str | Path | None = None,
+    task: Task | NamedTask | Data = ...,
+    model: Model | NamedModel | nn.Module | Callable[..., nn.Module] = ...,
+    topology: Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array = ...,
+    algorithm: str | Algorithm | NamedAlgorithm = ...,
+    local_steps: int = ...,
+    gossip: Gossip | NamedGossip = ...,
+    gradient: Gradient | NamedGradient = ...,
+    optimizer: Optimizer | NamedOptimizer | Callable[..., Any] = ...,
+    learning_rate: LearningRate | NamedLearningRate | Callable[[Any], Any] | float = ...,
+    twins: Sequence[Twin | NamedTwin] | Twin | NamedTwin = ...,
+    batch_size: int | Literal["full"] = ...,
+    gradient_noise: float = ...,
+    steps: int | None = ...,
+    seed: int = ...,
+    dtype: Literal["float32", "float64"] = ...,
+    not_finite: Literal["quarantine", "stop"] = ...,
+    measure_every: int | None = ...,
+    snapshot_every: int = ...,
+    metrics: Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any] = ...,
+    running_statistics: Literal["first", "local", "mix", "recalibrate"] = ...,
+    starts: Literal["mean", "own", "same"] = ...,
+    pretraining: Pretraining | NamedPretraining = ...,
+    loss: Loss | NamedLoss | Callable[..., Any] = ...,
+    augment: Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any] = ...,
+    clip_norm: float = ...,
+    micro_batch_size: int = ...,
+    precision: Literal["bf16", "full", "tf32"] = ...,
+    compile: bool = ...,
+    all_reduce: bool = ...,
+    plain: bool = ...,
+    fair_twins: bool = ...,
+    deterministic: bool = ...,
+    epochs: float | None = ...,
+    optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"] = ...,
+    borrow_preconditioner: bool = ...,
+    local_parameters: Sequence[str] | str = ...,
+    own_tests: bool = ...,
+    keep_best: str = ...,
+    links: Links | NamedLinks | Sequence[Links | NamedLinks] = ...,
+    network: NetworkProfile | NamedNetworkProfile | None = ...,
+    attack: Attack | NamedAttack | None = ...,
+    aggregation: Aggregation | NamedAggregation | None = ...,
+    seconds: float | None = ...,
+    early_stopping: EarlyStopping | Mapping[str, Any] | None = ...,
+    fusion: Literal["always", "auto", "never"] = ...,
+    lr_scaling: LrScaling | Mapping[str, Any] | str | None = ...,
+    max_staleness: int | None = ...,
+    n: int | None = ...,
+    lr: float | None = ...,
+) -> Result: ...
+@overload
+def train(
+    *arguments: Any,
+    _unpacked: object,
+    **settings: Unpack[_AnyKeywords],
+) -> Result: ...
+@overload
+def sweep(
+    runs: Run | Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any] | None = None,
+    *,
+    out: str | Path,
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    accepts_divergence: bool = False,
+    observers: Sequence[_Observer] | Callable[[Key], Sequence[_Observer]] = (),
+    track: Sequence[Literal["mlflow", "tensorboard", "wandb"]] = (),
+    checkpoint_every: int = 0,
+    checkpoint_minutes: float = 10.0,
+    final_state_mb: float = 32.0,
+    storage: str | Path | None = None,
+    task: _Swept[Task | NamedTask | Data] = ...,
+    model: _Swept[Model | NamedModel | nn.Module | Callable[..., nn.Module]] = ...,
+    topology: _Swept[Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array] = ...,
+    algorithm: _Swept[str | Algorithm | NamedAlgorithm] = ...,
+    local_steps: _Swept[int] | range = ...,
+    gossip: _Swept[Gossip | NamedGossip] = ...,
+    gradient: _Swept[Gradient | NamedGradient] = ...,
+    optimizer: _Swept[Optimizer | NamedOptimizer | Callable[..., Any]] = ...,
+    learning_rate: _Swept[LearningRate | NamedLearningRate | Callable[[Any], Any] | float] | range = ...,
+    twins: _Swept[Sequence[Twin | NamedTwin] | Twin | NamedTwin] = ...,
+    batch_size: _Swept[int | Literal["full"]] | range = ...,
+    gradient_noise: _Swept[float] | range = ...,
+    steps: _Swept[int | None] | range = ...,
+    seed: _Swept[int] | range = ...,
+    dtype: _Swept[Literal["float32", "float64"]] = ...,
+    not_finite: _Swept[Literal["quarantine", "stop"]] = ...,
+    measure_every: _Swept[int | None] | range = ...,
+    snapshot_every: _Swept[int] | range = ...,
+    metrics: _Swept[Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any]] = ...,
+    running_statistics: _Swept[Literal["first", "local", "mix", "recalibrate"]] = ...,
+    starts: _Swept[Literal["mean", "own", "same"]] = ...,
+    pretraining: _Swept[Pretraining | NamedPretraining] = ...,
+    loss: _Swept[Loss | NamedLoss | Callable[..., Any]] = ...,
+    augment: _Swept[Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any]] = ...,
+    clip_norm: _Swept[float] | range = ...,
+    micro_batch_size: _Swept[int] | range = ...,
+    precision: _Swept[Literal["bf16", "full", "tf32"]] = ...,
+    compile: _Swept[bool] = ...,
+    all_reduce: _Swept[bool] = ...,
+    plain: _Swept[bool] = ...,
+    fair_twins: _Swept[bool] = ...,
+    deterministic: _Swept[bool] = ...,
+    epochs: _Swept[float | None] | range = ...,
+    optimizer_state: _Swept[Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]] = ...,
+    borrow_preconditioner: _Swept[bool] = ...,
+    local_parameters: _Swept[Sequence[str] | str] = ...,
+    own_tests: _Swept[bool] = ...,
+    keep_best: _Swept[str] = ...,
+    links: _Swept[Links | NamedLinks | Sequence[Links | NamedLinks]] = ...,
+    network: _Swept[NetworkProfile | NamedNetworkProfile | None] = ...,
+    attack: _Swept[Attack | NamedAttack | None] = ...,
+    aggregation: _Swept[Aggregation | NamedAggregation | None] = ...,
+    seconds: _Swept[float | None] | range = ...,
+    early_stopping: _Swept[EarlyStopping | Mapping[str, Any] | None] = ...,
+    fusion: _Swept[Literal["always", "auto", "never"]] = ...,
+    lr_scaling: _Swept[LrScaling | Mapping[str, Any] | str | None] = ...,
+    max_staleness: _Swept[int | None] | range = ...,
+    n: _Swept[int | None] | range = ...,
+    lr: _Swept[float | None] | range = ...,
+) -> Results: ...
+@overload
+def sweep(
+    runs: Run | Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any] | None,
+    out: str | Path,
+    /,
+    *,
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    accepts_divergence: bool = False,
+    observers: Sequence[_Observer] | Callable[[Key], Sequence[_Observer]] = (),
+    track: Sequence[Literal["mlflow", "tensorboard", "wandb"]] = (),
+    checkpoint_every: int = 0,
+    checkpoint_minutes: float = 10.0,
+    final_state_mb: float = 32.0,
+    storage: str | Path | None = None,
+    task: _Swept[Task | NamedTask | Data] = ...,
+    model: _Swept[Model | NamedModel | nn.Module | Callable[..., nn.Module]] = ...,
+    topology: _Swept[Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array] = ...,
+    algorithm: _Swept[str | Algorithm | NamedAlgorithm] = ...,
+    local_steps: _Swept[int] | range = ...,
+    gossip: _Swept[Gossip | NamedGossip] = ...,
+    gradient: _Swept[Gradient | NamedGradient] = ...,
+    optimizer: _Swept[Optimizer | NamedOptimizer | Callable[..., Any]] = ...,
+    learning_rate: _Swept[LearningRate | NamedLearningRate | Callable[[Any], Any] | float] | range = ...,
+    twins: _Swept[Sequence[Twin | NamedTwin] | Twin | NamedTwin] = ...,
+    batch_size: _Swept[int | Literal["full"]] | range = ...,
+    gradient_noise: _Swept[float] | range = ...,
+    steps: _Swept[int | None] | range = ...,
+    seed: _Swept[int] | range = ...,
+    dtype: _Swept[Literal["float32", "float64"]] = ...,
+    not_finite: _Swept[Literal["quarantine", "stop"]] = ...,
+    measure_every: _Swept[int | None] | range = ...,
+    snapshot_every: _Swept[int] | range = ...,
+    metrics: _Swept[Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any]] = ...,
+    running_statistics: _Swept[Literal["first", "local", "mix", "recalibrate"]] = ...,
+    starts: _Swept[Literal["mean", "own", "same"]] = ...,
+    pretraining: _Swept[Pretraining | NamedPretraining] = ...,
+    loss: _Swept[Loss | NamedLoss | Callable[..., Any]] = ...,
+    augment: _Swept[Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any]] = ...,
+    clip_norm: _Swept[float] | range = ...,
+    micro_batch_size: _Swept[int] | range = ...,
+    precision: _Swept[Literal["bf16", "full", "tf32"]] = ...,
+    compile: _Swept[bool] = ...,
+    all_reduce: _Swept[bool] = ...,
+    plain: _Swept[bool] = ...,
+    fair_twins: _Swept[bool] = ...,
+    deterministic: _Swept[bool] = ...,
+    epochs: _Swept[float | None] | range = ...,
+    optimizer_state: _Swept[Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]] = ...,
+    borrow_preconditioner: _Swept[bool] = ...,
+    local_parameters: _Swept[Sequence[str] | str] = ...,
+    own_tests: _Swept[bool] = ...,
+    keep_best: _Swept[str] = ...,
+    links: _Swept[Links | NamedLinks | Sequence[Links | NamedLinks]] = ...,
+    network: _Swept[NetworkProfile | NamedNetworkProfile | None] = ...,
+    attack: _Swept[Attack | NamedAttack | None] = ...,
+    aggregation: _Swept[Aggregation | NamedAggregation | None] = ...,
+    seconds: _Swept[float | None] | range = ...,
+    early_stopping: _Swept[EarlyStopping | Mapping[str, Any] | None] = ...,
+    fusion: _Swept[Literal["always", "auto", "never"]] = ...,
+    lr_scaling: _Swept[LrScaling | Mapping[str, Any] | str | None] = ...,
+    max_staleness: _Swept[int | None] | range = ...,
+    n: _Swept[int | None] | range = ...,
+    lr: _Swept[float | None] | range = ...,
+) -> Results: ...
+@overload
+def sweep(
+    *arguments: Any,
+    _unpacked: object,
+    **settings: Unpack[_AnyKeywords],
+) -> Results: ...
+@overload
+def tune(
+    make: Run | Mapping[str, Any] | None = None,
+    *,
+    lr: Iterable[float] | None = None,
+    validation: int | float | None = None,
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = (),
+    tune_on: Mapping[str, Sequence[Any]] | None = None,
+    maximize: Compared | None = None,
+    minimize: Compared | None = None,
+    widen: int = 4,
+    out: str | Path | None = None,
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    checkpoint_every: int = 0,
+    storage: str | Path | None = None,
+    confirm_on: Mapping[str, Sequence[Any]] | None = None,
+    search: str = "lr",
+    task: _Swept[Task | NamedTask | Data] = ...,
+    model: _Swept[Model | NamedModel | nn.Module | Callable[..., nn.Module]] = ...,
+    topology: _Swept[Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array] = ...,
+    algorithm: _Swept[str | Algorithm | NamedAlgorithm] = ...,
+    local_steps: _Swept[int] | range = ...,
+    gossip: _Swept[Gossip | NamedGossip] = ...,
+    gradient: _Swept[Gradient | NamedGradient] = ...,
+    optimizer: _Swept[Optimizer | NamedOptimizer | Callable[..., Any]] = ...,
+    learning_rate: _Swept[LearningRate | NamedLearningRate | Callable[[Any], Any] | float] | range = ...,
+    twins: _Swept[Sequence[Twin | NamedTwin] | Twin | NamedTwin] = ...,
+    batch_size: _Swept[int | Literal["full"]] | range = ...,
+    gradient_noise: _Swept[float] | range = ...,
+    steps: _Swept[int | None] | range = ...,
+    seed: _Swept[int] | range = ...,
+    dtype: _Swept[Literal["float32", "float64"]] = ...,
+    not_finite: _Swept[Literal["quarantine", "stop"]] = ...,
+    measure_every: _Swept[int | None] | range = ...,
+    snapshot_every: _Swept[int] | range = ...,
+    metrics: _Swept[Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any]] = ...,
+    running_statistics: _Swept[Literal["first", "local", "mix", "recalibrate"]] = ...,
+    starts: _Swept[Literal["mean", "own", "same"]] = ...,
+    pretraining: _Swept[Pretraining | NamedPretraining] = ...,
+    loss: _Swept[Loss | NamedLoss | Callable[..., Any]] = ...,
+    augment: _Swept[Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any]] = ...,
+    clip_norm: _Swept[float] | range = ...,
+    micro_batch_size: _Swept[int] | range = ...,
+    precision: _Swept[Literal["bf16", "full", "tf32"]] = ...,
+    compile: _Swept[bool] = ...,
+    all_reduce: _Swept[bool] = ...,
+    plain: _Swept[bool] = ...,
+    fair_twins: _Swept[bool] = ...,
+    deterministic: _Swept[bool] = ...,
+    epochs: _Swept[float | None] | range = ...,
+    optimizer_state: _Swept[Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]] = ...,
+    borrow_preconditioner: _Swept[bool] = ...,
+    local_parameters: _Swept[Sequence[str] | str] = ...,
+    own_tests: _Swept[bool] = ...,
+    keep_best: _Swept[str] = ...,
+    links: _Swept[Links | NamedLinks | Sequence[Links | NamedLinks]] = ...,
+    network: _Swept[NetworkProfile | NamedNetworkProfile | None] = ...,
+    attack: _Swept[Attack | NamedAttack | None] = ...,
+    aggregation: _Swept[Aggregation | NamedAggregation | None] = ...,
+    seconds: _Swept[float | None] | range = ...,
+    early_stopping: _Swept[EarlyStopping | Mapping[str, Any] | None] = ...,
+    fusion: _Swept[Literal["always", "auto", "never"]] = ...,
+    lr_scaling: _Swept[LrScaling | Mapping[str, Any] | str | None] = ...,
+    max_staleness: _Swept[int | None] | range = ...,
+    n: _Swept[int | None] | range = ...,
+) -> Tuned: ...
+@overload
+def tune(
+    make: Callable[..., Run],
+    *,
+    lr: Iterable[float] | None = None,
+    validation: int | float | None = None,
+    by: Sequence[str] = (),
+    tune_on: Mapping[str, Sequence[Any]] | None = None,
+    maximize: Compared | None = None,
+    minimize: Compared | None = None,
+    widen: int = 4,
+    out: str | Path | None = None,
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    workers: int = 1,
+    progress: bool = False,
+    checkpoint_every: int = 0,
+    storage: str | Path | None = None,
+    confirm_on: Mapping[str, Sequence[Any]] | None = None,
+    search: str = "lr",
+    **values: Sequence[Any] | npt.NDArray[Any],
+) -> Tuned: ...
+@overload
+def tune(
+    *arguments: Any,
+    _unpacked: object,
+    **settings: Any,
+) -> Tuned: ...
+@overload
+def equivalence(
+    run: Run | Mapping[Key, Run] | None = None,
+    *,
+    seeds: int = 5,
+    batches: Iterable[int] = (),
+    rate: Rate = "fixed",
+    points: int = 4,
+    examples: int = 256,
+    orders: bool = False,
+    borrow_preconditioner: bool = False,
+    baseline: bool = True,
+    lr_factors: Iterable[float] = LR_FACTORS,
+    out: str | Path | None = None,
+    backend: Backend | Mapping[str, Any] | Literal["local", "processes", "ray"] | None = None,
+    workers: int = 1,
+    progress: bool = True,
+    checkpoint_every: int = 0,
+    track: Sequence[Literal["mlflow", "tensorboard", "wandb"]] = (),
+    storage: str | Path | None = None,
+    task: _Swept[Task | NamedTask | Data] = ...,
+    model: _Swept[Model | NamedModel | nn.Module | Callable[..., nn.Module]] = ...,
+    topology: _Swept[Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array] = ...,
+    algorithm: _Swept[str | Algorithm | NamedAlgorithm] = ...,
+    local_steps: _Swept[int] | range = ...,
+    gossip: _Swept[Gossip | NamedGossip] = ...,
+    gradient: _Swept[Gradient | NamedGradient] = ...,
+    optimizer: _Swept[Optimizer | NamedOptimizer | Callable[..., Any]] = ...,
+    learning_rate: _Swept[LearningRate | NamedLearningRate | Callable[[Any], Any] | float] | range = ...,
+    twins: _Swept[Sequence[Twin | NamedTwin] | Twin | NamedTwin] = ...,
+    batch_size: _Swept[int | Literal["full"]] | range = ...,
+    gradient_noise: _Swept[float] | range = ...,
+    steps: _Swept[int | None] | range = ...,
+    seed: _Swept[int] | range = ...,
+    dtype: _Swept[Literal["float32", "float64"]] = ...,
+    not_finite: _Swept[Literal["quarantine", "stop"]] = ...,
+    measure_every: _Swept[int | None] | range = ...,
+    snapshot_every: _Swept[int] | range = ...,
+    metrics: _Swept[Sequence[Metric | NamedMetric | Callable[[Any], Any]] | Metric | NamedMetric | Callable[[Any], Any]] = ...,
+    running_statistics: _Swept[Literal["first", "local", "mix", "recalibrate"]] = ...,
+    starts: _Swept[Literal["mean", "own", "same"]] = ...,
+    pretraining: _Swept[Pretraining | NamedPretraining] = ...,
+    loss: _Swept[Loss | NamedLoss | Callable[..., Any]] = ...,
+    augment: _Swept[Sequence[Augmentation | NamedAugmentation | Callable[[Any], Any]] | Augmentation | NamedAugmentation | Callable[[Any], Any]] = ...,
+    clip_norm: _Swept[float] | range = ...,
+    micro_batch_size: _Swept[int] | range = ...,
+    precision: _Swept[Literal["bf16", "full", "tf32"]] = ...,
+    compile: _Swept[bool] = ...,
+    all_reduce: _Swept[bool] = ...,
+    plain: _Swept[bool] = ...,
+    fair_twins: _Swept[bool] = ...,
+    deterministic: _Swept[bool] = ...,
+    epochs: _Swept[float | None] | range = ...,
+    optimizer_state: _Swept[Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]] = ...,
+    local_parameters: _Swept[Sequence[str] | str] = ...,
+    own_tests: _Swept[bool] = ...,
+    keep_best: _Swept[str] = ...,
+    links: _Swept[Links | NamedLinks | Sequence[Links | NamedLinks]] = ...,
+    network: _Swept[NetworkProfile | NamedNetworkProfile | None] = ...,
+    attack: _Swept[Attack | NamedAttack | None] = ...,
+    aggregation: _Swept[Aggregation | NamedAggregation | None] = ...,
+    seconds: _Swept[float | None] | range = ...,
+    early_stopping: _Swept[EarlyStopping | Mapping[str, Any] | None] = ...,
+    fusion: _Swept[Literal["always", "auto", "never"]] = ...,
+    lr_scaling: _Swept[LrScaling | Mapping[str, Any] | str | None] = ...,
+    max_staleness: _Swept[int | None] | range = ...,
+    n: _Swept[int | None] | range = ...,
+    lr: _Swept[float | None] | range = ...,
+) -> Found: ...
+@overload
+def equivalence(
+    *arguments: Any,
+    _unpacked: object,
+    **settings: Unpack[_AnyKeywords],
+) -> Found: ...

@@ -50,6 +50,7 @@ from dsgd.models import Model
 from dsgd.quantities import quantity_of as quantity_of
 from dsgd.recording.timing import clock as clock
 from dsgd.study.analysis.loading import load_runs as load_runs
+from dsgd.study.analysis.names import named as named
 from dsgd.study.analysis.one_run import load as load
 from dsgd.study.analysis.results import Key
 from dsgd.study.analysis.results import Results
@@ -60,6 +61,7 @@ from dsgd.study.equivalence.plan import Rate
 from dsgd.study.geometry import plot_landscapes as plot_landscapes
 from dsgd.study.geometry import plot_spectra as plot_spectra
 from dsgd.study.sweeps.criteria import Compared
+from dsgd.study.sweeps.tune import EACH
 from dsgd.study.sweeps.tune import Tuned
 from dsgd.training.engine.loop import Result as Result
 from dsgd.training.recipe.learning_rates import LearningRate
@@ -373,7 +375,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = (),
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = EACH,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -441,7 +443,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[str] = (),
+    by: Sequence[str] = EACH,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -464,7 +466,7 @@ def tune(
 ) -> Tuned: ...
 @overload
 def equivalence(
-    run: Run | Mapping[Key, Run] | None = None,
+    run: Run | Mapping[Key, Run] | Mapping[str, Any] | None = None,
     *,
     seeds: int = 5,
     batches: Iterable[int] = (),

@@ -95,7 +95,7 @@ def read_settings(
     from dsgd.config import content_of
     from dsgd.config.typed_settings import TypedSettings
 
-    file, content = "", {}
+    file, content = "", dict[str, Any]()
     if words and not re.match(r"[\w.]+=", words[0]):
         file = str(Path(words.pop(0)))
         content = dict(*recorded.values()) if recorded else content_of(config_file(Path(file)))

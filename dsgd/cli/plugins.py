@@ -95,7 +95,7 @@ def warn_of_changes(config: Mapping[str, Any]) -> None:
 
 
 @contextmanager
-def known_parts(file: str | Path, in_python: str, overrides: Sequence[str] = ()) -> Iterator[None]:
+def known_parts(file: str | Path | None, in_python: str, overrides: Sequence[str] = ()) -> Iterator[None]:
     """Say what to do if a recorded run has a part that dsgd does not know, such as a Python function as the model.
 
     Args:
@@ -110,7 +110,7 @@ def known_parts(file: str | Path, in_python: str, overrides: Sequence[str] = ())
     try:
         yield
     except ConfigError as error:
-        config = config_file(Path(file))
+        config = config_file(Path(file or ""))
         if not file or config.name != "config.yaml" or not config.with_name(EVENTS).is_file():
             raise
         replaced = {word.partition("=")[0].strip().removesuffix(".name") for word in overrides}

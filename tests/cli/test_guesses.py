@@ -222,7 +222,7 @@ def names():
         ("dsgd.train({'nodes': 4, 'momentum': 0.9})", "dsgd.train(n=4, optimizer={'momentum': 0.9})"),
         ("dsgd.train(algorithm='fedavg')", "algorithm=adapt_then_combine topology=complete"),
         ("dsgd.sweep(lr=[0.1, 0.3], seeds=2)", "dsgd.sweep(lr=[0.1, 0.3], seed=[0, 1], out='runs/sweep')"),
-        ("dsgd.equivalence(nodes=4, seeds=2)", "dsgd.equivalence(dsgd.Run(n=4), seeds=2)"),
+        ("dsgd.equivalence(nodes=4, seeds=2)", "dsgd.equivalence(n=4, seeds=2)"),
         ("dsgd.Run(optimizer='adam')", "dsgd.Run(optimizer={'name': 'adamw', 'weight_decay': 0})"),
         ("dsgd.train(topology={'name': 'ring'}, device='cpu')", "dsgd.train(topology='ring', device='cpu')"),
         ("dsgd.train(nodes=4, device='cpu', out='a,b')", "dsgd.train(n=4, device='cpu', out='a,b')"),

@@ -121,7 +121,7 @@ def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Sco
             {"value": value, "score": criterion.sign * mean, "failed": value in choice.failed}
             for value, mean in choice.means.items()
         ]
-        row = {"values": typed, "best": choice.best, "scores": scores, "command": None}
+        row: dict[str, Any] = {"values": typed, "best": choice.best, "scores": scores, "command": None}
         if settings:
             row["values"] = settings.sweep.values(typed)
         if settings and choice.best is not None:

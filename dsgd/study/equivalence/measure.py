@@ -45,6 +45,7 @@ from dsgd.study.sweeps.settings_grid import runs_of, split_arguments
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run, twin_names
+from dsgd.training.settings.choices import completes_settings
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.fit import check, rehearse
@@ -58,6 +59,7 @@ PDF, CURVES_PDF, COMPARISON_PDF, LATEX = "answer.pdf", "accuracy.pdf", "comparis
 Plans = Mapping[Key, Plan]  # by the swept settings
 
 
+@completes_settings
 @corrects_calls("dsgd.equivalence({grid}, {own})", Run)
 def equivalence(
     run: Run | Mapping[Key, Run] | Mapping[str, Any] | None = None,

@@ -79,7 +79,7 @@ def execute(
     job: Job[Outcome],
     out: str | Path | None,
     execution: Execution,
-    report: Callable[[Outcome], None] = lambda outcome: None,
+    report: Callable[[Outcome], None] | None = None,
     recorded: RecordedRounds | None = None,
 ) -> Outcome:
     """Conduct a job in the folder `out`, or in a temporary one. The files that `report` writes are mirrored too."""
@@ -97,7 +97,8 @@ def execute(
             refuse_foreign(folder, job.kind)
         with nullcontext() if is_shared else locked(folder), reusing_workers():
             outcome = job.conduct(Trainer(kept, recorded))
-        report(outcome)
+        if report:
+            report(outcome)
     return outcome
 
 

@@ -29,6 +29,7 @@ from dsgd.training.engine.observers import as_observers
 from dsgd.training.engine.workload import workloads
 from dsgd.training.provenance.own_parts import own_parts
 from dsgd.training.run import Run
+from dsgd.training.settings.choices import completes_settings
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.validation.data_line import data_lines
 from dsgd.training.validation.few_points import few_points_lines
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend, Observer
 
 
+@completes_settings
 @corrects_calls("dsgd.sweep({grid}, {own})", Run, out="runs/sweep")
 def sweep(
     runs: Run | Mapping[Key, Run] | Sequence[Run] | Mapping[str, Any] | None = None,

@@ -23,6 +23,7 @@ from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.tuning import RATES, Choice
 from dsgd.study.sweeps.tuning_job import TuningJob, checked_values, format_scores, is_seed, score_texts, tuned_setting
 from dsgd.training.run import Run
+from dsgd.training.settings.choices import completes_settings
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.settings.parameters import without
 
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class _Each(tuple[str, ...]):
-    """The default of `by`. A factory reads it as no names, and settings as all that are swept except the seeds."""
+    """The default of `by`: no names for a function, as released, and otherwise all swept settings except seeds."""
 
 
 EACH = _Each()
@@ -111,6 +112,7 @@ class Tuned(Mapping[Key, Run]):
         return "\n".join(lines)
 
 
+@completes_settings
 @corrects_calls("dsgd.tune({grid}, {own})", Run, lr=[0.03, 0.1, 0.3])
 def tune(
     make: Run | Mapping[str, Any] | Callable[..., Run] | None = None,

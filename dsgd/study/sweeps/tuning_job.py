@@ -97,7 +97,7 @@ class TuningJob:
 
     def _first_runs(self) -> dict[Key, Run]:
         """Return the run with an arm's first value, for each combination of the other settings."""
-        runs = {}
+        runs: dict[Key, Run] = {}
         for arm, values in self.grids.items():
             make = partial(self.make, **{self.setting: values[0]})
             compared = {name: [value] for name, value in arm.settings} | dict(self.others)
@@ -259,7 +259,7 @@ class TuningJob:
 
 
 def _plain_lists(swept: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
-    keys = {name: with_names(grid(dict, value=values)) for name, values in swept.items()}
+    keys: dict[str, Iterable[Key]] = {name: with_names(grid(dict, value=values)) for name, values in swept.items()}
     return {name: [plain_settings(key)["value"] for key in keys[name]] for name in swept}
 
 

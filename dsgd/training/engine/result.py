@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     import numpy as np
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
     import torch
-    from torch import Tensor, nn
+    from torch import Tensor
 
     from dsgd.study.analysis.figure import Plotted
     from dsgd.study.analysis.per_node import NodeHistories
@@ -68,7 +68,7 @@ class Best:
     run: Run | None = None
     model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
 
-    def model(self, replica: int | None = None) -> nn.Module:
+    def model(self, replica: int | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
         """Return the model of this step as a torch module in evaluation mode: a replica, or by default their mean."""
         return trained_module(_known(self.run), self.params, replica, self.step, self.model_record)
 
@@ -146,7 +146,7 @@ class Result:
         vars(self).update({"best_params": {}, "twin_params": {}} | state)
 
     @property
-    def best(self) -> Best | None:
+    def best(self) -> Best | Any:  # with None in place of Any, every use would need a check
         """Return the step, the row and the models of the best measurement; None for a run without `keep_best`."""
         if self.best_step is None:
             return None
@@ -177,7 +177,7 @@ class Result:
         }
         return [*map(str, diagnose(self.history, config))]
 
-    def model(self, replica: int | None = None) -> nn.Module:
+    def model(self, replica: int | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
         """Return the trained model as a torch module in evaluation mode, on the device of `params`.
 
         Args:

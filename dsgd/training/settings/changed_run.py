@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace
+from inspect import signature
 from numbers import Real
 from typing import Any
 
@@ -130,7 +131,7 @@ def _change_task(old: Task | None, given: Any) -> Any:
     partition = change_part(old.partition if old else None, given.get("partition", {}), "task.partition")
     data = _change_data(old.data if old else "digits", without(given, "partition"))
     if not isinstance(data, Mapping):
-        task = Task(data, part(PARTITIONS, "iid", plain_containers(partition), "task.partition"))
+        task: Any = Task(data, part(PARTITIONS, "iid", plain_containers(partition), "task.partition"))
     else:
         task = {**data, "partition": partition}
         if isinstance(name := data["name"], str):
@@ -153,7 +154,7 @@ def _change_data(old: Any, changes: dict[str, Any]) -> Any:
         is_same_function = isinstance(old, BoundData) and callable(name) and object_name(name) == old.of
         return old.arguments | changes if is_same_function else changes
     # Data that are made of others, as by label noise, are made of the run's.
-    is_derived = isinstance(name, str) and name in TASKS and "source" in TASKS[name].__dataclass_fields__
+    is_derived = isinstance(name, str) and name in TASKS and "source" in signature(TASKS[name]).parameters
     if is_derived and not isinstance(old, str):
         source = getattr(old, "source", None)
         source = source if hasattr(source, "load") else old

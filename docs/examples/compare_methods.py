@@ -11,19 +11,14 @@ SKEWED = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}
 
 
 def main(algorithms=ALGORITHMS, graphs=("ring", "exponential"), rates=(0.1, 0.3, 1.0), seeds=3, epochs=5):
-    def make(algorithm, graph, lr, seed):
-        settings = {"n": 8, "batch_size": 8, "epochs": epochs, "measure_every": 10}
-        return dsgd.Run(task=SKEWED, algorithm=algorithm, topology=graph, lr=lr, seed=seed, **settings)
+    run = dsgd.Run(task=SKEWED, n=8, batch_size=8, epochs=epochs, measure_every=10, seed=100)
+    tuned = dsgd.tune(run, algorithm=[*algorithms], topology=[*graphs], lr=rates, validation=300, out="runs/methods")
+    found = dsgd.sweep(tuned, seed=range(seeds), out="runs/methods").on("wan")
 
-    arms = {"algorithm": algorithms, "graph": graphs}
-    tuning = {"lr": rates, "validation": 300, "tune_on": {"seed": [100]}, "out": "runs/methods"}
-    tuned = dsgd.tune(make, by=[*arms], seed=range(seeds), **arms, **tuning)
-    found = dsgd.sweep(tuned, "runs/methods").on("wan")
-
-    print(found.latex(ACCURACY, "bytes_sent", rows=[*arms], percent=True))
+    print(found.latex(ACCURACY, "bytes_sent", rows=["algorithm", "topology"], percent=True))
     print(found.to_target(ACCURACY, 0.85))
     for x in ("bytes", "epoch", "seconds"):
-        found.plot(ACCURACY, x=x, hue="algorithm", style="graph", percent=True, out=f"over_{x}.png")
+        found.plot(ACCURACY, x=x, hue="algorithm", style="topology", percent=True, out=f"over_{x}.png")
 
 
 if __name__ == "__main__":

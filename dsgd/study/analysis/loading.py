@@ -166,7 +166,7 @@ class Reading:
 
 def indexed_runs(paths: Sequence[Path]) -> dict[Path, StoredRun]:
     """Return the runs in these folders, each with its entry in the index if a call from Python has requested it."""
-    listed = {}
+    listed: dict[Path, StoredRun] = {}
     for folder in {path.resolve().parent.parent for path in paths}:
         if (folder / INDEX).is_dir():
             listed |= {run.path: run for run in listed_runs(folder, read_requests(folder)[0]) if is_from_python(run)}

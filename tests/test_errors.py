@@ -28,7 +28,6 @@ ALLOWED = {
     "dsgd/errors.py": "a file's name",
     "dsgd/storage/files.py": "a file's name",
     "dsgd/study/equivalence/notes.py": "a twin's name in a stored message",
-    "topologies/formats/files.py": "a comma or a colon before a line's number",
 }
 
 

@@ -166,7 +166,7 @@ def named(file: Path) -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        raise InputError(f"{file}{', ' if str(error).startswith('line ') else ': '}{error}") from None
+        raise InputError(f"{file}: {error}") from None
 
 
 def readable(path: str | PathLike[str], formats: Collection[str]) -> Path:

@@ -15,7 +15,6 @@ from dsgd.data.files.table_advice import (
     Unreadable,
     as_overrides,
     held_warnings,
-    in_file,
     refusal,
     settings_for,
     warn_at_caller,
@@ -136,7 +135,7 @@ def _read(spec: Table, wide: bool) -> DataSet:
                     need for need in needs[: -len(error.needs)] if tried != before and "decimal" in need.settings
                 ]
                 found = "; ".join(need.found for need in (*opposed[-1:], error.needs[0]))
-                raise InputError(f"{in_file(spec.file, found)}; expected a corrected file") from None
+                raise InputError(f"{spec.file}: {found}; expected a corrected file") from None
         except InputError as error:
             if not needs:
                 raise
@@ -144,9 +143,7 @@ def _read(spec: Table, wide: bool) -> DataSet:
     if needs or data is None:
         raise refusal(spec.file, [*needs, *doubts], given)
     for doubt in doubts:
-        warnings.warn(
-            f"{in_file(spec.file, doubt.found)}; say {as_overrides(settings_for([doubt], given))}", stacklevel=2
-        )
+        warnings.warn(f"{spec.file}: {doubt.found}; say {as_overrides(settings_for([doubt], given))}", stacklevel=2)
     return data
 
 
@@ -163,7 +160,7 @@ def _tables(spec: Table) -> list[Cells]:
         used -= {table.find(str(name)) for name in (*spec.without, *spec.categories)}
         if found := text_above_numbers(table, used):
             found += ", above nothing but numbers (if the line has names, task.header=true)"
-            raise Unreadable(Need(found if key == "skip" else in_file(table.file, found), {key: table.lines[0]}))
+            raise Unreadable(Need(found if key == "skip" else f"{table.file}: {found}", {key: table.lines[0]}))
     return tables
 
 

@@ -71,18 +71,13 @@ def refusal(file: str, needs: Sequence[Need], given: Mapping[str, Any]) -> Input
     """Return the error that names all settings, and as many of the findings as there is room for."""
     remedy = f"; expected a corrected file, or the settings {as_overrides(settings_for(needs, given))}"
     first, *others = needs
-    found = first.found if first.knob else in_file(file, first.found)
+    found = first.found if first.knob else f"{file}: {first.found}"
     for shown, need in enumerate(others):
         if len(found) + len(need.found) + len(remedy) > ROOM:
             found += f"; and {len(others) - shown} more"
             break
         found += f"; {need.found}"
     return KnobError(first.knob, found + remedy) if first.knob else InputError(found + remedy)
-
-
-def in_file(file: str, found: str) -> str:
-    """Put a file's name before a finding, which may begin with its line or row."""
-    return f"{file}{', ' if found.startswith(('line ', 'row ')) else ': '}{found}"
 
 
 def listed(names: Sequence[str]) -> str:

@@ -17,7 +17,7 @@ import numpy as np
 
 from dsgd.data.conversion.labels import Array
 from dsgd.data.conversion.values import LARGEST, MISSING
-from dsgd.data.files.table_advice import Need, Unreadable, as_overrides, in_file
+from dsgd.data.files.table_advice import Need, Unreadable, as_overrides
 from dsgd.data.files.table_files import Cells, number
 from dsgd.errors import InputError
 
@@ -136,7 +136,7 @@ def cell_at(tables: Sequence[Cells], name: str, row: int) -> tuple[str, str]:
     table, row = (tables[0], row) if row < len(tables[0]) else (tables[1], row - len(tables[0]))
     cell = table.columns[table.name(name)].split("\n", row + 1)[row]
     found = f"{table.place(row)}: got {cell[:40]!r} in column {name!r}"
-    return cell, found if table is tables[0] else in_file(table.file, found)
+    return cell, found if table is tables[0] else f"{table.file}: {found}"
 
 
 def missing_marks(tables: Sequence[Cells], values: Values) -> dict[str, int]:
@@ -237,7 +237,7 @@ def _no_number(
     elif reading != "numbers":
         found += ", among numbers" if len(wrong) < different else ", which has no plain number"
     if reading == "numbers":
-        return InputError(f"{in_file(tables[0].file, found)}; expected a finite number, written as 1234.5")
+        return InputError(f"{tables[0].file}: {found}; expected a finite number, written as 1234.5")
     setting = "categories" if different <= 2 * FEW_VALUES else "without"
     return Unreadable(Need(found, {setting: (name,)}))
 

@@ -16,7 +16,7 @@ from dsgd.data.conversion.scales import large_labels, scale_of, standardised_lab
 from dsgd.data.described import Column
 from dsgd.data.encoding import Encoding, InputColumn, Scale, TableLayout
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
-from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
+from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_columns import (
     FEW_VALUES,
     Reading,
@@ -224,7 +224,7 @@ def _columns(
         labels = _labels(spec, tables, label, label in categories) if label else None
     except Unreadable as error:
         if "without" in error.needs[0].settings:
-            raise InputError(f"{in_file(first.file, error.needs[0].found)}; expected a class or number") from None
+            raise InputError(f"{first.file}: {error.needs[0].found}; expected a class or number") from None
         needs.extend(error.needs)
     if needs:
         raise Unreadable(*needs)
@@ -348,7 +348,7 @@ def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete
         numbers = [one.cells[start:end] for one in columns if one.texts is None and abs(one.cells[end - 1]) > 0]
         if complete[end - 1] and numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
             found = f"{table.place(len(table) - 1)}: got the sums of the columns, which become an example"
-            warnings.warn(f"{in_file(table.file, found)}; delete the row if it is a total", stacklevel=2)
+            warnings.warn(f"{table.file}: {found}; delete the row if it is a total", stacklevel=2)
 
 
 def _fit_column(spec: Settings, column: Values, trained: Array, verbatim: bool) -> InputColumn:

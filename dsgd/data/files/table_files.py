@@ -22,7 +22,7 @@ import numpy as np
 
 from dsgd.data.columns import Array
 from dsgd.data.conversion.values import MISSING
-from dsgd.data.files.table_advice import Need, Unreadable, in_file, listed
+from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of
@@ -75,7 +75,7 @@ class Cells:
     def name(self, wanted: str) -> str:
         """Return what `find` does. Raise InputError if there is no such column."""
         if (name := self.find(wanted)) is None:
-            raise InputError(in_file(self.file, self.lacks(wanted)))
+            raise InputError(f"{self.file}: {self.lacks(wanted)}")
         return name
 
     def lacks(self, wanted: str) -> str:
@@ -166,7 +166,7 @@ def read_cells(
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise InputError(f"{file}: got a damaged file ({error}); expected a whole one, as gzip writes it") from None
     except (ValueError, OSError) as error:
-        raise InputError(in_file(file, str(error))) from None
+        raise InputError(f"{file}: {error}") from None
 
 
 def _lines(file: str, skip: int) -> Iterator[str]:
@@ -252,7 +252,7 @@ def _check_above(top: Sequence[str], file: str, separators: str, of_test: bool) 
         line = widths[0][0]
         found = f"line {line}: got {top[line - 1][:30]!r} above the table"
         raise Unreadable(
-            Need(in_file(file, found) if of_test else found, {"test_skip" if of_test else "skip": start - 1})
+            Need(f"{file}: {found}" if of_test else found, {"test_skip" if of_test else "skip": start - 1})
         )
 
 
@@ -290,7 +290,7 @@ def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], 
     found = f"line {line}: got {', '.join(names[:4])[:40]}, which looks like an example, not names"
     if label in names and len({*names}) == len(names):
         remedy = f"task.header=false task.y={names.index(label)}"
-        warnings.warn(f"{in_file(file, found)}; it is not trained on, unless you say {remedy}", stacklevel=2)
+        warnings.warn(f"{file}: {found}; it is not trained on, unless you say {remedy}", stacklevel=2)
     else:
         raise Unreadable(Need(found, {"header": False}))
 

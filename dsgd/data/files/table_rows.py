@@ -13,7 +13,7 @@ import numpy as np
 from dsgd.data.columns import Array, is_value, plain_value
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.encoding import Encoding, InputColumn, TableLayout
-from dsgd.data.files.table_advice import Unreadable, in_file, listed
+from dsgd.data.files.table_advice import Unreadable, listed
 from dsgd.data.files.table_columns import ABSENT, NEARLY_A_NUMBER, WRITTEN, Values, cell_at, read_column, with_points
 from dsgd.data.files.table_files import SEPARATORS, Cells, number, read_cells
 from dsgd.errors import InputError, bad_value
@@ -112,7 +112,7 @@ def _read_values(table: Cells, column: InputColumn, decimal: str) -> Values:
         values = _read_categories(table, column, column.categories, decimal)
     gaps = np.flatnonzero(np.isnan(values.cells))
     if len(gaps) and column.fill is None:
-        found = in_file(table.file, cell_at([table], column.name, gaps[0])[1])
+        found = f"{table.file}: {cell_at([table], column.name, gaps[0])[1]}"
         raise InputError(f"{found}; expected a value, since the model was trained without task.missing=fill")
     return values
 

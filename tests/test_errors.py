@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from dsgd.cli.train.checks import as_options
 
+import dsgd
 from dsgd.config import load_config
 from dsgd.errors import ConfigError, GpuError, InputError, KnobError, UnknownKey, UserError, lacks_file
 from topologies.arguments import about
@@ -97,6 +98,31 @@ def test_keys_become_options(error, expected):
     with pytest.raises(type(expected)) as caught, as_options("lr_factors"):
         raise error
     assert str(caught.value) == str(expected)
+
+
+@pytest.mark.parametrize(
+    ("call", "advice"),
+    [
+        (lambda: load_config({"colour": 1}), "help(dsgd.Run)"),
+        (lambda: dsgd.Run(borrow_preconditioner=True), "dsgd.equivalence"),
+        (lambda: dsgd.clock("out", "lan,wan"), "results.on('lan', 'wan')"),
+        (lambda: dsgd.load_runs("out"), "dsgd.sweep(tuned"),
+    ],
+)
+def test_advice_in_python_is_python(call, advice, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("out/tuning/runs").mkdir(parents=True)
+    with pytest.raises(UserError, match=re.escape(advice)):
+        call()
+
+
+@pytest.mark.slow
+def test_the_advised_warm_start_is_python(tmp_path):
+    run = dsgd.Run(n=3, steps=1)
+    dsgd.train(run, out=tmp_path / "it's", final_state_mb=0)
+    with pytest.raises(ConfigError) as caught:
+        dsgd.train(run, steps=2, out=tmp_path / "it's", resume=True)
+    eval(f"dsgd.train(run, {str(caught.value).rpartition('its weights: ')[2]})")
 
 
 def searches_message(node):

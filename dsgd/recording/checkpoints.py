@@ -209,8 +209,8 @@ def _stored_shards(path: Path, manifest: Mapping[str, Any], n: int, mirror: Mirr
         raise Damaged(f"{path} does not list the shards of its {n} replicas")
     if not (mirror and mirror.has_copy):
         raise StorageError(
-            f"{path} has its tensors on shared storage; resume into a new folder with --storage, "
-            f"or delete {path.parent} to start again"
+            f"{path} has its tensors on shared storage; resume into a new folder with --storage "
+            f"(in Python storage=), or delete {path.parent} to start again"
         )
     return StoredShards(f"{mirror.storage.address}/{mirror.name_of(path)}", files, template_of(manifest["tensors"]))
 

@@ -141,9 +141,8 @@ class RecordedStack:
         for place in mutable_parts(member.config.run):
             warnings.warn(f"{place}: got no frozen dataclass; state in its attributes is lost on resume", stacklevel=1)
         try:
-            return usable_checkpoint(
-                OpenRun(Evidence(member.path), member.config.run), notes, FOUND_BY_KEY, until=until
-            )
+            opened = OpenRun(Evidence(member.path), member.config.run)
+            return usable_checkpoint(opened, notes, FOUND_BY_KEY, until=until, remedy="train in a new folder")
         except (ValueError, FileNotFoundError) as error:
             say(f"warning: {member.label} starts again: {error}")
             return None

@@ -129,7 +129,8 @@ def network_of(given: Given) -> NetworkProfile:
     elif isinstance(given, str) and given.lstrip().startswith("{"):
         found = read_text(given, "network", "network")
     elif isinstance(given, str) and "," in given and all(one.strip() in NETWORKS for one in given.split(",")):
-        raise ConfigError(f"network: got {given!r}; expected one name at a time, as in --network lan --network wan")
+        several = "--network lan --network wan, in Python results.on('lan', 'wan')"
+        raise ConfigError(f"network: got {given!r}; expected one name at a time, as in {several}")
     network: NetworkProfile = read_network(found)
     if isinstance(network, type) or not hasattr(network, "speeds"):
         got = "none" if network is None else f"an object of type {type(network).__name__}"

@@ -58,7 +58,8 @@ def remedy_for(path: Path) -> str:
         folder = folder.parent
     if not (folder / "config.yaml").is_file():
         return "copy it again from its source"
-    return f"restore it by dsgd resume {shlex.quote(str(folder))}, or from a backup"
+    call = "in Python dsgd.train with this out and resume=True"
+    return f"restore it by dsgd resume {shlex.quote(str(folder))} ({call}), or from a backup"
 
 
 def _find_digits(file: BinaryIO) -> int | None:

@@ -301,8 +301,9 @@ def mirrored(folder: Path, storage: str | Path | None, kind: str | None = "") ->
         root = root.parents[1]
     with suppress(OSError, InputError):
         if json_in(root / MARKER).keys() == {"format", "owner"}:
+            keywords = f"storage={str(folder)!r}" + " and resume=True" * (kind in (None, "run"))
             raise ConfigError(
-                f"{folder} is a shared storage; to continue it: "
+                f"{folder} is a shared storage; continue it in a new folder, in Python with {keywords}, or by: "
                 f"dsgd resume NEW_FOLDER --storage {shlex.quote(str(folder))}"
             )
     linked = os.path.exists(file := root / LINK / "link.json")

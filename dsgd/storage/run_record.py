@@ -103,7 +103,7 @@ def read_record(path: Path) -> Record:
         raise FileNotFoundError(f"{path}: no such folder; expected that of a run")
     if lacking := [name for name in (CONFIG, "metrics.jsonl") if not (path / name).is_file()]:
         if (path / TUNING / "runs").is_dir() and not (path / "runs").is_dir():
-            remedy = f"for the next step: dsgd show {shlex.quote(str(path))}"
+            remedy = f"in Python, dsgd.sweep(tuned, out=...) trains them; or see dsgd show {shlex.quote(str(path))}"
             raise FileNotFoundError(f"{path}: got only tuning runs; expected runs with the best values; {remedy}")
         raise FileNotFoundError(f"{path}: got a folder without {' and '.join(lacking)}; expected that of a run")
     check_format(path)

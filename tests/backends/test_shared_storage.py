@@ -93,7 +93,7 @@ def test_the_advice_after_an_interruption_works_without_the_folder(dsgd_command,
 
 @pytest.mark.slow
 def test_no_run_trains_in_the_storage_itself(resume):
-    with pytest.raises(ConfigError, match="dsgd resume NEW_FOLDER --storage shared"):
+    with pytest.raises(ConfigError, match=r"storage='shared' and resume=True.*dsgd resume NEW_FOLDER --storage shared"):
         resume(out="shared", storage=None)
 
 

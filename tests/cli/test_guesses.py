@@ -106,7 +106,7 @@ def test_no_error_contradicts_the_corrected_command(dsgd_command, typed, wrong):
 def test_a_hint_names_what_it_cannot_correct(dsgd_command):
     first, second, *_ = dsgd_command("run", "task=digits", "nodes=4", "colour=blue")[2].splitlines()
     assert first.endswith("n=4 colour=blue")
-    assert second == "Still wrong: colour: unknown key; dsgd run --help lists the settings"
+    assert second == "Still wrong: colour: unknown key; see dsgd run --help or help(dsgd.Run)"
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,7 @@ def test_every_reader_refuses_zeroed_weights(dsgd_command):
     dsgd_command("run", *SMALL, "--out", "r")
     file = Path("r/ensemble.safetensors")
     file.write_bytes(file.read_bytes()[:-4096] + bytes(4096))
-    with pytest.raises(ValueError, match=r"ensemble.safetensors: got a damaged file.*dsgd resume r"):
+    with pytest.raises(ValueError, match=r"ensemble.safetensors: got a damaged file.*resume=True"):
         dsgd.load("r")
     saved = ["run", *SMALL, "pretraining={name: saved, path: r}"]
     for words in (["probe", "r"], saved, [*saved, "starts=own"]):

@@ -180,9 +180,9 @@ def test_a_plot_has_no_sentence_and_takes_axes(result):
 
 
 def test_each_option_in_the_findings_has_a_keyword():
-    for name in ("answer", "assumptions", "notes", "tables", "upgrade"):
-        source = Path(found_module.__file__).with_stem(name).read_text(encoding="utf-8")
-        assert not re.findall(r"--[a-z]+", found_module._with_keywords(source))
+    for file in Path(found_module.__file__).parent.glob("*.py"):
+        if file.stem not in ("found", "plan", "measure"):  # they write no findings
+            assert not re.findall(r"--[a-z]+", found_module._with_keywords(file.read_text(encoding="utf-8")))
 
 
 @pytest.mark.thorough

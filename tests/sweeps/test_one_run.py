@@ -54,6 +54,7 @@ def test_python_is_told_a_call_that_works():
     run = dsgd.Run(n=3, steps=4)
     with pytest.raises(dsgd.UserError, match="one of many") as refused:
         dsgd.train(run, out=current("out")[0].path, resume=True)
+    assert "--" not in str(refused.value)
     dsgd.sweep([run], re.search(r"dsgd\.sweep\(\[run\], '(.*)'\)", str(refused.value))[1])
     assert (lengths(), [2] in resumed_at("out")) == ([2, 4], True)
     with pytest.warns(UserWarning, match="replaced") as said:

@@ -58,7 +58,7 @@ def refuse_key(path: str, allowed: Iterable[str], part: str = "", value: Any = N
     allowed, key = tuple(allowed), path.rpartition(".")[2]
     listed = f"expected one of {', '.join(allowed)}" if allowed else f"{part} has no parameters"
     if of_run and key == path:
-        listed = "dsgd run --help lists the settings"
+        listed = "see dsgd run --help or help(dsgd.Run)"
     meant = _translated(path, value, allowed if key == path else ()) if of_run else None
     meant = meant or closest(key, allowed) or ""
     raise ConfigError(UnknownKey(f"{path}: unknown key{hint_at(meant)}; {listed}").suggesting(meant))

@@ -78,7 +78,7 @@ def _kept_reading(folder: Path, stored: Any, part: Any, graph: Schedule, decides
         legacy = decides or is_refused
     else:
         return False
-    outcome = "its simulated seconds were wrong; dsgd clock gives the corrected ones, and so does a run that continues"
+    outcome = "its simulated seconds were wrong; dsgd clock (in Python dsgd.clock) or a resume gives the corrected ones"
     if legacy:
         outcome = "its numbers can be wrong. The folder keeps that reading; for corrected numbers, start a new run"
     warnings.warn(f"{folder} was trained by {fault}, so {outcome}", stacklevel=1)

@@ -23,9 +23,10 @@ class Diverged(FloatingPointError):
 
     traffic: Any = None  # the ledger of the steps until then, for the run's folder
 
-    def __init__(self, sentence: str, step: int = 0) -> None:  # only the message is copied between processes
+    def __init__(self, sentence: str, step: int = 0, twin: str = "") -> None:  # pickle passes only the message
         super().__init__(sentence)
         self.step = step
+        self.twin = twin  # empty if replicas have diverged
 
     def row(self) -> dict[str, float]:
         """Return the last row of the run's history."""
@@ -39,11 +40,11 @@ def not_finite(replicas: Sequence[int], finite: Sequence[bool], steps: int, n: i
     return diverged(f"{many} of {n} replicas are", steps, f", the first is replica {bad[0]}", also)
 
 
-def diverged(who: str, steps: int, more: str = "", also: str = "") -> Diverged:
+def diverged(who: str, steps: int, more: str = "", also: str = "", twin: str = "") -> Diverged:
     """Return the error that says who diverged and what to change; `also` is a further setting to lower."""
     lower = f"lower {also} or learning_rate.lr" if also else "lower learning_rate.lr"
     remedy = lower if steps else "look at the weights that the run begins with, and at the data"
-    return Diverged(f"{who} not finite after {steps} step{'s' * (steps != 1)}{more}; {remedy}", steps)
+    return Diverged(f"{who} not finite after {steps} step{'s' * (steps != 1)}{more}; {remedy}", steps, twin)
 
 
 class ConfigError(UserError, ValueError):

@@ -28,7 +28,6 @@ ALLOWED = {
     "dsgd/training/settings/problems.py": "the words of a user's component",
     "dsgd/errors.py": "a file's name",
     "dsgd/storage/files.py": "a file's name",
-    "dsgd/study/equivalence/notes.py": "a twin's name in a stored message",
 }
 
 

@@ -521,7 +521,8 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
     """Raise the error of the first worker that failed. Errors about lost peers come last, as consequences."""
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
-        raise Diverged(kinds["diverged"][1].sentence, kinds["diverged"][1].step)
+        _, outcome = kinds["diverged"]
+        raise Diverged(outcome.sentence, outcome.step, outcome.twin)
     if failure := kinds.get("gpu_failed") or kinds.get("failed"):
         place, outcome = failure
         message = f"place {place} failed: {outcome.sentence}"

@@ -110,6 +110,7 @@ class Outcome:
     step: int = 0
     result: Result | None = None
     cause: RuntimeError | None = None  # torch's error behind a failure of the GPU
+    twin: str = ""  # the one that has diverged
 
 
 @dataclass(frozen=True)
@@ -336,7 +337,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
     except Stopped as stopped:
         sitting.end(Outcome("stopped", step=stopped.step))
     except Diverged as error:
-        sitting.end(Outcome("diverged", str(error), error.step))
+        sitting.end(Outcome("diverged", str(error), error.step, twin=error.twin))
     except PeerLost as error:
         sitting.end(Outcome("peer_lost", str(error)))
     except BaseException as error:

@@ -215,7 +215,7 @@ class RunFolder:
         interrupted = isinstance(error, KeyboardInterrupt)
         status, facts = ("interrupted", facts) if interrupted else ("failed", {"error": describe_error(error), **facts})
         if isinstance(error, Diverged):
-            facts |= {"diverged_after": error.step}
+            facts |= {"diverged_after": error.step, "diverged_twin": error.twin}
         try:
             if isinstance(error, Diverged):
                 self.measured(error.row())

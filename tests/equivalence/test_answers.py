@@ -14,6 +14,7 @@ from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.tables import THEORY, digits, hundredths, overviews_of, percent, table_of
+from dsgd.study.equivalence.upgrade import upgrade_divergence
 from tests.helpers import planted_arms
 
 TWINS = ("centralized", "rotated")
@@ -232,6 +233,19 @@ def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, earl
         rows[1]["edge_lambda_max"], rows[2]["centralized_edge_lambda_max"] = early, 0.2
     notes = notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories)
     assert any("a larger learning rate" in note for note in notes) == advised
+
+
+@pytest.mark.parametrize(
+    ("summary", "advised"),
+    [
+        ({"error": "", "diverged_twin": "spectral_sam"}, True),
+        ({"error": "Diverged: the twin spectral_sam is not finite after 3 steps"}, True),
+        ({"error": "Diverged: 4 of 4 replicas are not finite after 3 steps"}, False),
+    ],
+)
+def test_a_diverged_baseline_is_named(small, summary, advised):
+    ended = replace(arm_of(16, [], TWINS), diverged_twins=(upgrade_divergence(summary)["diverged_twin"],))
+    assert any("baseline=False" in note for note in notes_of(Plan(small()), [ended], [])) == advised
 
 
 def test_numbers_are_short():

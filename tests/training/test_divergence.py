@@ -211,6 +211,7 @@ def test_before_the_first_step_no_learning_rate_is_at_fault(small, twins):
     with pytest.raises(Diverged, match=rf"^{who} not finite after 0 steps.*; look at the weights") as ended:
         CPU.train(small(model=Spoilt((8,)), twins=twins))
     assert "learning_rate" not in str(ended.value)
+    assert ended.value.twin == ("centralized" if twins else "")
 
 
 def test_a_copy_keeps_the_step():

@@ -67,6 +67,7 @@ class Arm:
         test_examples: The size of the test set that the intervals of differences cover; 0 if they cover only the seeds.
         limited_by_test_set: The test result is undecided, and would probably stay so with any number of seeds.
         labels: The report's labels for the fair twin, and for the verdicts that it lists.
+        diverged_twins: The names of the twins that diverged in some seed.
     """
 
     batch: Total
@@ -92,6 +93,7 @@ class Arm:
     test_examples: int = 0
     limited_by_test_set: bool = False
     labels: dict[str, str] = field(default_factory=LABELS.copy, repr=False)
+    diverged_twins: tuple[str, ...] = ()
 
     @property
     def seeds(self) -> int:

@@ -35,7 +35,7 @@ from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
 from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
 from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of
-from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_history
+from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_divergence, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
 from dsgd.study.sweeps.described_runs import describe_runs, restore_runs
@@ -317,9 +317,11 @@ def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -
     for factor, runs in plan.rivals[total].items():
         rivals[factor], _ = _read_runs({run.seed: folders[_label(key, total, run, factor)] for run in runs})
 
+    sentences = [f"seed {seed}: {summary['error'].partition(';')[0]}" for seed, summary in diverged.items()]
     is_linear = twin_is_centralized(plan.run)
     arm = replace(
-        arm_of(total, [*histories.values()], twin_names(seeded[0].twins), diverged, [*histories]),
+        arm_of(total, [*histories.values()], twin_names(seeded[0].twins), sentences, [*histories]),
+        diverged_twins=tuple(sorted({summary["diverged_twin"] for summary in diverged.values()} - {""})),
         settings=plain_settings(key),
         lr=seeded[0].when(0).lr_max,
         compared_with=rival_name(plan.run) if is_linear or rivals else THE_FAIR_TWIN,
@@ -329,13 +331,13 @@ def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -
     return judge_arm(with_final_models(arm, histories, rivals)), histories
 
 
-def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], list[str]]:
-    """Return the histories of the finished runs by seed, and a sentence for each run that diverged."""
+def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], dict[int, dict[str, Any]]]:
+    """Return the histories of the finished runs by seed, and the summaries of those that diverged."""
     histories: dict[int, History] = {}
-    diverged = []
+    diverged = {}
     for seed, path in folders.items():
         if state_of(summary := run_folder.read_summary(path)) == "diverged":
-            diverged.append(f"seed {seed}: {summary['error'].partition(';')[0]}")
+            diverged[seed] = upgrade_divergence(summary)
         else:
             histories[seed] = upgrade_history(run_folder.read_history(path))
     return histories, diverged

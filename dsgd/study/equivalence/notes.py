@@ -66,7 +66,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield from _of_failures(arm, at)
         yield from _of_comparison(arm, at)
         yield from _of_far_seeds(arm, at)
-        if any(BASELINE in sentence for sentence in arm.diverged):
+        if BASELINE in arm.diverged_twins:
             yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
         if plan.baseline and BASELINE not in arm.twins:
             yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."

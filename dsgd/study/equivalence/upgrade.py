@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -60,6 +61,12 @@ def upgrade_history(history: History) -> History:
         if not row.get("explained_unresolved"):
             row["explained_unresolved"] = "sampling" if row.get("explained_own_shards") else "rounding"
     return rows
+
+
+def upgrade_divergence(summary: Mapping[str, Any]) -> dict[str, Any]:
+    """Add `diverged_twin` to the summary of a diverged run. Earlier releases name the twin only in the message."""
+    twin = re.search(r"the twin (\S+) is not finite", summary["error"])
+    return {"diverged_twin": twin[1] if twin else "", **summary}
 
 
 def judge_arm(arm: Arm) -> Arm:

@@ -1,13 +1,16 @@
 """`train`, `sweep`, `tune` and `equivalence` take an optional run and the same settings."""
 
 import json
+from functools import partial
 
 import networkx as nx
 import pytest
+import torch
 
 import dsgd
 from dsgd.gradients import Sam
 from dsgd.study import Key, Results
+from dsgd.study.sweeps.sweep import SweepJob
 from tests.helpers.sweeps import TINY, WORDS, states
 
 pytestmark = pytest.mark.filterwarnings("ignore:lr. the")
@@ -119,6 +122,7 @@ def test_a_recorded_tuning_of_objects_gives_the_same_runs(dsgd_command):
     [
         (lambda: dsgd.equivalence(seed=[0, 2]), "seed"),
         (lambda: dsgd.equivalence(seed=range(3), seeds=2), "seeds"),
+        (lambda: dsgd.sweep([dsgd.Run(seed=0), dsgd.Run(seed=1)], "unused", seed=[5, 6]), "runs"),
         (lambda: dsgd.tune(n=[2, 4], clip_norm=[1, 2]), "search"),
         (lambda: dsgd.tune(dsgd.grid(dsgd.Run, n=[2, 4]), lr=[0.1, 0.2]), "make"),
         (lambda: dsgd.tune(lr=[0.1, 0.2], by=["n"]), "by"),
@@ -128,3 +132,29 @@ def test_an_ambiguous_call_names_its_key(call, key):
     with pytest.raises(dsgd.UserError) as raised:
         call()
     assert raised.value.key == key
+
+
+@pytest.mark.usefixtures("scored")
+def test_a_key_shows_the_rate_that_is_trained(job_of):
+    tuned = dsgd.tune(**TINY, lr=[0.15, 0.3, 0.6])
+    for change, lr in [({"seed": 1}, 0.3), ({"learning_rate": 0.01}, 0.01)]:
+        (key,) = job_of(dsgd.sweep, tuned, **change).keys.values()
+        assert dict(key.shown)["lr"] == lr
+
+
+def test_unnamed_graphs_keep_their_numbers_in_later_rounds(job_of):
+    graphs = [nx.path_graph(4), nx.star_graph(3), nx.cycle_graph(4)]
+    job = job_of(dsgd.tune, dsgd.Run, topology=graphs, by=["topology"], lr=[0.1, 0.2])
+    assert [*SweepJob.of(job._round({Key(topology=graphs[2]): [0.4]})).runs] == ["topology=Graph #3 lr=0.4"]
+
+
+def test_a_restated_option_of_a_torch_optimizer_gives_the_same_run():
+    run = dsgd.Run(optimizer=partial(torch.optim.AdamW, weight_decay=0.05), lr=0.01)
+    assert run.with_settings(optimizer={"weight_decay": 0.05}).describe() == run.describe()
+
+
+def test_a_kept_partition_that_pools_clients_warns():
+    client = torch.utils.data.TensorDataset(torch.arange(8.0).view(4, 2), torch.tensor([0, 1, 0, 1]))
+    run = dsgd.train(**TINY | {"task": {"partition": "dirichlet"}}, steps=1).run
+    with pytest.warns(UserWarning, match="pools these clients"):
+        run.with_settings(task=dsgd.data.per_replica([client] * 3, client))

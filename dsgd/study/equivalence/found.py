@@ -44,6 +44,7 @@ NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spe
 # The stored findings name the command's options. A display in Python names the keywords.
 KEYWORDS = {
     "--seeds ": "seeds=",
+    "=average_second_moments": '="average_second_moments"',
     "--examples": "examples=",
     "--lr-factors": "lr_factors=",
     "--no-baseline (in Python, baseline=False)": "baseline=False",

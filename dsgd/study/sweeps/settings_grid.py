@@ -11,6 +11,7 @@ import numpy as np
 
 from dsgd.config.checks import check_run
 from dsgd.errors import ConfigError, KnobError, bad_value
+from dsgd.storage.safe_yaml import flat
 from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
 from dsgd.study.analysis.names import Named, labelled
 from dsgd.training.run import Run, derive
@@ -124,6 +125,7 @@ def runs_of(runs: Run | Mapping[Any, Run] | None, settings: Mapping[str, Any]) -
     if not settings:
         return dict(runs)
     derived: dict[Key, Run] = {}
+    sources: dict[tuple[Key, str], tuple[Key, Run]] = {}
     for label, base in runs.items():
         old = label if isinstance(label, Key) else Key(run=label)
         if not isinstance(base, Run):
@@ -134,12 +136,27 @@ def runs_of(runs: Run | Mapping[Any, Run] | None, settings: Mapping[str, Any]) -
         single = {name: [settings[name]] for name in replaced if not _swept_values(name, settings[name])}
         for new, run in SettingsGrid(base, {**settings, **single}).runs().items():
             labels = {names[name]: value for name, value in new.settings}
-            key = Key(**dict(old.settings) | labels).shown_as(Key(**dict(old.shown) | labels))
+            # A tuned value is shown beside the key, and another spelling, such as learning_rate, may have changed it.
+            shown = dict(old.shown)
+            for name in shown.keys() - {*old.keys(), *labels}:
+                if (value := _recorded_value(run, name)) != _recorded_value(base, name):
+                    shown[name] = value
+            key = Key(**dict(old.settings) | labels).shown_as(Key(**shown | labels))
             key = key.followed_by(without(dict(old.following), *labels))
             if derived.setdefault(key, run) != run:
                 wanted = "runs that differ in nothing else: select one value of it first"
                 raise KnobError(replaced[0], f"got several different runs for {key}; expected {wanted}")
+            other_key, other_base = sources.setdefault((new, repr(run)), (key, base))
+            if (
+                other_key != key and other_base != base and derived[other_key] == run
+            ):  # a mean would count one run twice
+                got = f"the same run for {other_key} and {key}"
+                raise KnobError("runs", f"got {got}; expected settings that leave the runs different")
     return derived
+
+
+def _recorded_value(run: Run, name: str) -> Any:
+    return flat(run.describe()).get(FULL_PATHS.get(name, name))
 
 
 def _name_in(key: Key, name: str) -> str:

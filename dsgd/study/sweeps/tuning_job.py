@@ -17,6 +17,7 @@ from dsgd.data.files.table_examples import Rows
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
 from dsgd.study.analysis.histories import History
+from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
@@ -76,8 +77,6 @@ class TuningJob:
             raise bad_value("maximize", self.maximize, "the cost of a target as minimize")
         if not isinstance(self.widen, Integral) or self.widen < 0:
             raise bad_value("widen", self.widen, "a whole number, at least 0")
-        if not callable(self.make):
-            raise KnobError("make", f"got a {type(self.make).__name__}; expected a function from lr to a dsgd.Run")
         if self.validation is not None:
             _check_validation(self.validation)
 
@@ -89,7 +88,7 @@ class TuningJob:
 
     def describe(self) -> dict[str, Any]:
         if callable(self.maximize or self.minimize) or not isinstance(self.make, NO_FUNCTION):
-            return {"setting": self.setting}
+            return {}
         make = asdict(self.make) if isinstance(self.make, TypedSettings) else describe_runs(self._first_runs())
         grids = [[plain_settings(arm), values] for arm, values in with_names(self.grids).items()]
         values = {option: _plain_lists(vars(self)[option]) for option in ("others", "confirm_on")}
@@ -106,7 +105,7 @@ class TuningJob:
 
     @classmethod
     def restore(cls, description: Mapping[str, Any]) -> TuningJob | None:
-        make: Any = description.get("make", [])
+        make: Any = description["make"]
         if isinstance(make, dict):
             make = TypedSettings(**make)
         elif runs := restore_runs(make):
@@ -124,7 +123,7 @@ class TuningJob:
         wanted = {arm: values for arm, values in self.grids.items() if values}
         arms = [*wanted]
         for room in range(self.widen, -1, -1):
-            histories |= train({key: run for arm, some in wanted.items() for key, run in self._of(arm, some).items()})
+            histories |= train(self._round(wanted))
             found = Results(histories)
             criterion = criterion_of(found, self.maximize, self.minimize)
             choices = {arm: criterion.choice(found.select(**dict(arm.settings)), room, self.setting) for arm in arms}
@@ -204,7 +203,7 @@ class TuningJob:
         pairs = {arm: (choice.rate, choice.skipped) for arm, choice in choices.items() if choice.skipped}
         if not pairs:
             return {}
-        found = train({key: run for arm, pair in pairs.items() for key, run in self._of(arm, pair).items()})
+        found = train(self._round(pairs))
         confirmed = {}
         for arm, (cautious, skipped) in pairs.items():
             # Only the new runs count: the tuning runs selected the skipped rate, so they are biased in its favour.
@@ -212,6 +211,15 @@ class TuningJob:
             best = skipped if skipped not in again.failed and again.means[skipped] > again.means[cautious] else cautious
             confirmed[arm] = replace(choices[arm], best=best, confirmation=replace(again, best=best))
         return confirmed
+
+    def _round(self, wanted: Mapping[Key, Sequence[float]]) -> dict[Key, Run]:
+        """Return the runs of some arms. Unnamed objects are numbered among all arms, so alike in every round."""
+        names = {arm: labels_of(arm) for arm in with_names(self.grids)}
+        runs = {}
+        for arm, values in wanted.items():
+            for key, run in self._of(arm, values).items():
+                runs[key.shown_as(Key(**dict(key.shown) | names[arm]))] = run
+        return runs
 
     def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
         """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""

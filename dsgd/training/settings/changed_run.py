@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace
 from inspect import signature
 from numbers import Real
 from typing import Any
 
-from dsgd.data import PARTITIONS
+from dsgd.data import PARTITIONS, Iid
+from dsgd.data.adapters.custom import Own
 from dsgd.errors import KnobError
 from dsgd.metrics.module_function import ModuleFunction
 from dsgd.training.recipe.learning_rates import (
@@ -144,6 +146,10 @@ def _change_task(old: Task | None, given: Any) -> Any:
         task = read_task(task, "task")
     if not is_dataclass(old):
         raise KnobError("task", f"got a change of the custom task {name_of(old)}; expected a new task object")
+    has_clients = isinstance(task.data, Own) and task.data is not old.data and task.data.load().train.owners is not None
+    if has_clients and "partition" not in given and not isinstance(task.partition, Iid):
+        kept = f"the run's partition {name_of(task.partition)} pools these clients' data and splits them anew"
+        warnings.warn(f"task: {kept}; pass dsgd.Task(data) to keep each client's own", stacklevel=2)
     task = replace(old, data=task.data, partition=task.partition)
     return with_rule(task, legacy=True) if has_legacy_rule(old) and task.data is old.data else task
 

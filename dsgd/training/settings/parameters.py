@@ -119,6 +119,8 @@ def _change_object(part: Any, changes: dict[str, Any], path: str) -> Any:
         if path in ("model", "loss"):
             return {"name": part} | changes
         if path.partition(".")[0] in ("optimizer", "learning_rate"):
+            if isinstance(part, partial):  # a nested one would have another digest
+                return partial(part.func, *part.args, **part.keywords | changes)
             return partial(part, **changes)
     wanted = f"the class or function that creates it too, as {path}="
     raise KnobError(f"{path}.{min(changes)}", f"got it for an object that is already built; expected {wanted}")

@@ -79,7 +79,7 @@ def train_into(
         _, error = resume_run(Config(name_like(path.name), run, backend, keeping), opened, listeners)
     else:
         run = with_rules(run, old=False)  # it may be the run of an old result
-        refuse_taken(path)
+        refuse_taken(path, ", or continue its run by resume=True" if has_config(path) else "")
         rehearse(run)
         _, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)
     if error is not None:

@@ -94,7 +94,7 @@ class Request:
 
 @dataclass(frozen=True)
 class JobRecord:
-    """The kind and the description of the job behind a request, and the words of its command, which are only shown."""
+    """The kind and the description of the job behind a request, and the words of its command, which never runs."""
 
     kind: str
     command: list[str]

@@ -18,7 +18,7 @@ class Kind:
 
     job: str
     command: str = ""
-    call: str = "the same call with out={!r}"
+    call: str = "with the same arguments and out={!r}"
     subfolder: str = ""
     shared: bool = False
     own_files: tuple[str, ...] = ()

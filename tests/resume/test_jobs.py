@@ -69,7 +69,8 @@ def test_a_job_resumes_to_the_uninterrupted_result(dsgd_command, monkeypatch, ki
             with pytest.raises(KeyboardInterrupt if end == "ctrl-c" else OSError) as raised:
                 CALLS[kind]("cut")
             assert "out='cut'" in raised.value.__notes__[-1]
-    assert json.loads(dsgd_command("show", "cut", "--json")[1])["status"] == "unfinished"
+    shown = json.loads(dsgd_command("show", "cut", "--json")[1])
+    assert (shown["kind"], shown["status"], len(shown["next"])) == (kind, "unfinished", 1)
 
     status, out, err = dsgd_command("resume", "cut", "--json", *["--study", "own.py"] * (kind == "study"))
     assert status == 0, err
@@ -103,7 +104,8 @@ def test_a_resume_reads_no_command_text_and_imports_nothing_that_the_job_names(d
     Path("other.py").write_text("open('ran', 'w')")
     assert dsgd_command(*COMMANDS["study"], "--out", "out")[0] == 0
     Path("out/study.json").write_text(json.dumps({"study": "own", "command": "dsgd study 'damaged"}))
-    assert "answer" in json.loads(dsgd_command("resume", "out", "--study", "own.py", "--json")[1])
+    assert "answer" in json.loads(dsgd_command("resume", "out", "--study", "own.py", "--json", "checkpoint_every=3")[1])
+    assert "checkpoint_every=3" not in dsgd_command("show", "out")[1]
     (file,) = Path("out").rglob("job.json")
     record = json.loads(file.read_text().replace("own.py", "other.py"))
     for command in (record["command"], []):
@@ -113,6 +115,16 @@ def test_a_resume_reads_no_command_text_and_imports_nothing_that_the_job_names(d
     file.write_text(json.dumps({"kind": "study", "command": [], "description": {"study": 1}}))
     status, _, err = dsgd_command("resume", "out")
     assert (status, "job.json" in err) == (2, True), err
+
+
+def test_a_tuning_resumes_on_another_backend_past_a_later_call(dsgd_command):
+    for seed in range(2):
+        assert dsgd_command(*COMMANDS["tuning"], f"seed={seed}", "--widen=0", "--out", "out")[0] == 0
+    shutil.rmtree("out/tuning/runs")
+    assert len(json.loads(dsgd_command("show", "out", "--json")[1])["next"]) == 2
+    dsgd.tune(lambda lr: dsgd.Run(**TINY, steps=1, lr=lr), lr=[0.01, 0.02], widen=0, out="out")
+    (row,) = json.loads(dsgd_command("resume", "out", "backend.device=cpu", "--json")[1])["table"]
+    assert "backend.device=cpu seed=2" in row["command"]
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from dsgd.storage.run_folder import read_summary
 from dsgd.storage.run_index import Request, read_job
 from dsgd.study.discovery import study_files
 from dsgd.study.job_kinds import KINDS
+from dsgd.study.run_store import read_requests
 
 CODE_OPTIONS = ("--plugin", "--model", "--data", "--loss")
 
@@ -21,9 +22,20 @@ def argument(path: Path) -> str:
     return shlex.quote(f"./{path}" if str(path).startswith("-") else str(path))
 
 
-def stored_command(folder: Path, kind: str, request: Request | None) -> list[str]:
+def rebuildable_requests(folder: Path, kind: str) -> list[Request]:
+    """Return the requests whose job `dsgd resume` may build again. Other calls can have added runs to the folder."""
+    store = folder / KINDS[kind].subfolder
+    requests = []
+    for request in read_requests(store)[0]:
+        job = read_job(store, request)
+        if (job.kind == kind and job.description) if job else stored_command(folder, kind, request):
+            requests.append(request)
+    return requests
+
+
+def stored_command(folder: Path, kind: str, request: Request) -> list[str]:
     """Return the words of a request's command; none unless it is the dsgd command that makes such a folder."""
-    job = request and read_job(folder / KINDS[kind].subfolder, request)
+    job = read_job(folder / KINDS[kind].subfolder, request)
     words = job.command if job else _parse_command(folder, kind, request)
     if words[:2] != ["dsgd", KINDS[kind].command]:
         return []
@@ -33,11 +45,11 @@ def stored_command(folder: Path, kind: str, request: Request | None) -> list[str
     return [str(folder) if before == "--out" else word for before, word in pairwise(["", *words])]
 
 
-def _parse_command(folder: Path, kind: str, request: Request | None) -> list[str]:
+def _parse_command(folder: Path, kind: str, request: Request) -> list[str]:
     """Split the command of a folder without job.json, which has it as a text in the request or in its mark."""
     try:
-        is_in_request = KINDS[kind].shared and request and request.order
-        text = request.command if request and is_in_request else json_in(folder / f"{kind}.json").get("command")
+        is_in_request = KINDS[kind].shared and request.order
+        text = request.command if is_in_request else json_in(folder / f"{kind}.json").get("command")
         if kind == "study" and not text:
             text = read_summary(folder).get("command")
         return shlex.split(text) if isinstance(text, str) else []

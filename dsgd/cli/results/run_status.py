@@ -16,7 +16,7 @@ from typing import Any
 
 from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.plugins import recorded_options
-from dsgd.cli.results.next_commands import argument, stored_command
+from dsgd.cli.results.next_commands import argument, rebuildable_requests, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
@@ -97,7 +97,7 @@ def listed(root: Path) -> list[Facts]:
 
 def _folders(folder: Path, depth: int) -> Iterator[Path]:
     """Yield the folders of runs, sweeps and studies, without those inside another one. Follow no links."""
-    if kind_of(folder) or (depth < DEEPEST and is_only_tuned(folder) and _commands(folder, "tuning")):
+    if kind_of(folder) or (depth < DEEPEST and is_only_tuned(folder) and rebuildable_requests(folder, "tuning")):
         yield folder
     elif depth:
         for inside in sorted(os.scandir(folder), key=lambda entry: entry.name):
@@ -236,15 +236,19 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
 
 
 def _next_for_job(folder: Path, kind: str, status: str) -> tuple[list[str], list[str]]:
-    if KINDS[kind].shared and status == "ok" and (commands := _commands(folder, kind)):
-        return commands, []
     requests, _ = read_requests(folder / KINDS[kind].subfolder)
     last = requests[-1] if requests else Request()
+    lists_all = (KINDS[kind].shared and status == "ok") or (kind == "tuning" and not last.configs)
+    if lists_all and (commands := _commands(folder, kind)):
+        return commands, []
     command = shlex.join(stored_command(folder, kind, last))
     needs_program = any(one.callbacks or any(program_parts(e.config) for e in one.entries) for one in requests)
     # The last command of a sweep continues only its own runs, and a configuration file may have changed.
-    is_partial = (kind == "sweep" and len(requests) > 1) or (not command and kind not in ("tuning", "study"))
-    if status == "unfinished" and (last.configs or (last.order and is_partial and not needs_program)):
+    if kind == "sweep":
+        needs_resume = len(requests) > 1 or not command
+    else:
+        needs_resume = not command and kind != "study" and bool(rebuildable_requests(folder, kind))
+    if status == "unfinished" and (last.configs or (last.order and needs_resume and not needs_program)):
         config = next((entry.config for entry in last.entries if entry.config), {})
         command = f"dsgd resume {argument(folder)}{_plugins({'config': config})}"
     if command or kind == "study" or (status == "ok" and kind != "tuning"):

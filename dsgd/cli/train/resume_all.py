@@ -14,18 +14,21 @@ from typing import Any
 
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
-from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, stored_command
+from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, rebuildable_requests, stored_command
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train import equivalence, tune
 from dsgd.cli.train.jobs import execution_of, job_errors
 from dsgd.cli.train.old_jobs import ignored_overrides, old_job
 from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.study import show as show_study
+from dsgd.cli.train.study import split_backend
 from dsgd.cli.train.sweep import show_table
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.plugins import unloaded_code
 from dsgd.config.program_parts import program_parts
 from dsgd.config.sweeps import file_name_of, key_of
+from dsgd.config.typed_settings import TypedSettings
+from dsgd.errors import UserError
 from dsgd.recording.recorded import resume_command
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.policy import require_files
@@ -50,6 +53,7 @@ from dsgd.study.sweeps.jobs import check_job, execute, kept_runs
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds, require_entry
 from dsgd.study.sweeps.sweep import SweepJob, Swept
 from dsgd.study.sweeps.trainer import Execution
+from dsgd.study.sweeps.tuning_job import TuningJob
 from dsgd.training.provenance.plugins import named
 
 
@@ -76,7 +80,9 @@ def resume_all(
     requests, _ = read_requests(folder / KINDS[kind].subfolder)
     # The index of a sweep has the runs of all its commands and calls.
     is_indexed = kind == "sweep" and any(request.order for request in requests)
-    outcome = None if is_indexed else resume.continue_job(requests, study, as_json)
+    outcome = (
+        None if is_indexed else resume.continue_job(rebuildable_requests(folder, kind) or requests, study, as_json)
+    )
     if outcome is not None and kind != "sweep":
         return
     outcomes = [outcome] if outcome else resume.continue_runs()
@@ -113,19 +119,18 @@ class Resume:
         """Execute the job behind the last request, and return its outcome; None if only its program can."""
         store, last = self.folder / KINDS[self.kind].subfolder, requests[-1] if requests else Request()
         words = _with_named_code(stored_command(self.folder, self.kind, last), study_file)
-        words = _overridden(words, self.overrides)
+        words = _overridden(words, split_backend(self.overrides)[0] if self.kind == "study" else self.overrides)
         remedy = f"train with the present files by: {shlex.join(words)}" if words else self.remedy(last)
         if not requests:
             raise ConfigError(f"{self.folder}: got no record of its runs; {remedy}")
         require_files(Evidence(store, request=last), remedy)
         job, options = None, last.options
         if record := read_job(store, last):
-            try:
-                job = resolve_name(KINDS[self.kind].job).restore(record.description)
-            except (TypeError, LookupError, AttributeError) as error:
-                raise ConfigError(f"{last.place_in(store) / JOB}: got a damaged job ({error!r}); {remedy}") from error
+            job = self._restore(record.description, f"{last.place_in(store) / JOB}: got a damaged job; {remedy}")
         elif words:
             job, options = old_job(words, self.folder, last)
+        if job is None and self.kind == "tuning":
+            raise ConfigError(f"{self.folder}: got a tuning that needs the code of your program; {remedy}")
         if job is None:
             return None
         source = ", ".join(last.configs) or next((word for word in words[2:3] if Path(word).is_file()), "its job")
@@ -144,6 +149,19 @@ class Resume:
         }
         shows.get(self.kind, print)(outcome)
         return outcome
+
+    def _restore(self, description: Mapping[str, Any], damaged: str) -> Any:
+        try:
+            job = resolve_name(KINDS[self.kind].job).restore(description) if description else None
+            if isinstance(job, TuningJob) and isinstance(job.make, TypedSettings):
+                # The commands that it prints must have the new backend.
+                job = replace(job, make=replace(job.make, words=_overridden(job.make.words, self.overrides)))
+                next(job.samples())
+            return job
+        except UserError:
+            raise
+        except (TypeError, ValueError, LookupError, AttributeError, StopIteration) as error:
+            raise ConfigError(damaged) from error
 
     def continue_runs(self) -> list[Swept]:
         """Execute a sweep for each request that has runs to train, from the configurations in the index."""

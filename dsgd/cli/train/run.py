@@ -20,12 +20,12 @@ from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
-from dsgd.recording.recorded import Listeners, new_folder, record, refuse_taken, resume_command
+from dsgd.recording.recorded import Listeners, record, refuse_taken, resume_command, single_run_folder
 from dsgd.recording.resumed import resume
 from dsgd.recording.signals import status_of
 from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.recording.tracking import check_trackers
-from dsgd.storage.mirror import mirror_of, mirrored, storage_option
+from dsgd.storage.mirror import mirror_of, storage_option
 from dsgd.storage.run_folder import SUMMARY, read_history, steps_of
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
@@ -49,7 +49,7 @@ def train(
     check_machine(config.run, config.backend)
     warn_of_torch()
     warn_of_gpu(config.backend)
-    with new_folder(out, config.name) as folder, mirrored(folder, storage, None):
+    with single_run_folder(out, config.name, storage) as folder:
         _tell(record(config, folder, Listeners(track)), folder, as_json)
 
 

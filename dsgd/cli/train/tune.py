@@ -26,7 +26,7 @@ from dsgd.storage.mirror import storage_option
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.safe_yaml import to_text
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import read_requests
+from dsgd.study.run_store import read_requests, refuse_foreign
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.tuning_job import (
@@ -61,6 +61,7 @@ def conduct(
         if begun or any(point.config.run.task.data.load().validation is None for point in points):
             job = replace(job, validation=HELD_OUT)
     if dry_run:
+        refuse_foreign(folder, job.kind)
         planned = [{"label": point.label, "values": settings.sweep.values(point.choice)} for point in points]
         output.show(planned, "\n".join(point.label for point in points), as_json)
         runs = f"{len(points)} runs tune {job.setting}"

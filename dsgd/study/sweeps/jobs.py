@@ -46,7 +46,7 @@ class Job(Protocol[Outcome]):
         """Request runs in one or more rounds, and return what follows from their results."""
 
     def describe(self) -> dict[str, Any] | None:
-        """Return plain values for job.json; None leaves that file as it is."""
+        """Return plain values for job.json, none if they cannot give the job. None leaves that file as it is."""
 
     @classmethod
     def restore(cls, description: Mapping[str, Any]) -> Job[Outcome] | None:

@@ -16,7 +16,7 @@ from dsgd.reports.formatting import without_controls
 from dsgd.reports.geometry import TITLE as GEOMETRY
 from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.pages import Table, template
-from dsgd.reports.part_names import is_opaque, with_named_parts, without_digests
+from dsgd.reports.part_names import heading, is_opaque, with_named_parts, without_digests
 from dsgd.reports.run import COSTS, cell, sections
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import Selection, selection_notes
@@ -84,7 +84,7 @@ class Comparison:
         differing = dict(self.swept)
         for name, values in self.settings.items():
             if not (self.swept and is_opaque(name)):
-                differing[name] = without_digests(name, values)
+                differing[heading(name, name)] = without_digests(name, values)
         names = [self.titles.get(record.path) or record.name for record in self.records]
         settings = [("run", names), ("ended", ends), *differing.items()]
         if any(self.symptoms):
@@ -192,7 +192,7 @@ def comparison(
     configs = [record.config for record in records]
     telling = with_named_parts(with_whole_lists(of_the_run(differing), configs), configs)
     swept, titles = swept or {}, titles or {}
-    telling = dict(swept) or {name: without_digests(name, values) for name, values in telling.items()}
+    telling = dict(swept) or {heading(name, name): without_digests(name, one) for name, one in telling.items()}
     labels = [one_line(label) for label in _labels(records, telling, titles)]
     curves = _curves(records, labels, telling)
     return Comparison(records, labels, differing, same, curves, networks, selections, swept, titles)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.digits import PLAIN, Unit
-from dsgd.reports.figures import INK, STYLE, Figure, rendered
+from dsgd.reports.figures import COLOURS, INK, STYLE, Figure, rendered
 from dsgd.reports.formatting import symbols, without_controls
 from dsgd.reports.plots import (
     MARKERS,
@@ -184,16 +184,16 @@ def drawn(
     tall = min(WIDEST, max(LOWEST * width / columns, min(FLATTEST, LOWEST * width)))
     tall = tall if rows == 1 else rows * min(tall, FLATTEST)
     curves = dict.fromkeys(one.label for panel in panels for one in panel.series if one.label)
+    every = [] if ax is None else given_axes(ax, len(panels))
     styles = {
         label: (_style(scheme, label, panels[0].named) if scheme else look(place, ""))
         | {"label": guarded(renamed(label, labels))}
-        for place, label in enumerate(curves)
+        for place, label in enumerate(curves, _colours_in(every))
     }
     has_legend = len(curves) > 1 or any(_remarked(label)[1] for label in curves)
     if ax is not None:
-        every = given_axes(ax, len(panels))
         _fill_all(every, panels, labels, styles)
-        if has_legend:
+        if has_legend or len(distinct_entries(every)) > 1:
             add_legend(every[0], distinct_entries(every), fontsize="small")
         return root_figure(every[0])
 
@@ -243,6 +243,11 @@ def given_axes(ax: object, panels: int) -> list[Axes]:
     if len(every) != panels:
         raise KnobError("ax", f"got {len(every)} axes; expected {panels}, one per panel: plt.subplots(1, {panels})")
     return every
+
+
+def _colours_in(every: Sequence[Axes]) -> int:
+    """Return the number of colours that earlier calls have drawn on the axes."""
+    return len({str(line.get_color()) for axes in every for line in axes.lines} & {*COLOURS})
 
 
 def root_figure(axes: Axes) -> Drawing:
@@ -407,8 +412,9 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
     axes.set(xlabel=panel.units[0].after(x), ylabel=panel.units[1].after(y), title=renamed(panel.title, labels))
     axes.set(**{f"{axis}scale": "log" for axis in panel.logarithmic})
     floor = _log_floor(panel)
+    taken = _colours_in([axes])
     for place, curve in enumerate(panel.series if panel.over_setting else legible_runs(panel.series)):
-        style = styles.get(curve.label) or look(place, "")
+        style = styles.get(curve.label) or look(taken + place, "")
         beside = 0.0
         if panel.named:
             apart = min(BESIDE, 0.8 / len(panel.series))  # so that error bars do not cover each other

@@ -88,6 +88,11 @@ def is_opaque(path: str) -> bool:
     return path in MATRIX or path.endswith("sha256")
 
 
+def heading(name: str, path: str) -> str:
+    """Return a setting's name for a table. The digest `optimizer.sha256` is the `optimizer variant`."""
+    return f"{path.removesuffix('sha256').rstrip('._')} variant" if path.endswith("sha256") else name
+
+
 def without_digests(path: str, values: Sequence[Any]) -> list[Any]:
     """Number a setting's digests or matrices as the runs come: `24 edges 380f1b2d` becomes `24 edges #1`."""
     numbers: dict[str, int] = {}

@@ -1,6 +1,6 @@
 """The index of a folder of many runs: each command or call records which runs it has requested.
 
-    FOLDER/run_index/1f3a9c2e5b70/{request.json, job.json}   FOLDER/runs/NAME
+    FOLDER/run_index/1f3a9c2e5b70/{request.json, job.json, named.json}   FOLDER/runs/NAME
 
 Each request has a file and a lock of its own, so several jobs can fill one folder, also from different machines. A
 request holds its lock while it trains, which reserves its unfinished runs: a lock per run would need thousands of open
@@ -23,6 +23,7 @@ from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.locks import LOCK, Busy, refuse_busy
 
 INDEX, REQUEST, JOB = "run_index", "request.json", "job.json"
+NAMED = "named.json"  # dsgd 0.5 refuses a request's file with a further key
 TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
@@ -65,6 +66,7 @@ class Request:
         configs: The contents of the command's configuration file, by its name.
         files: The SHA-256 of each graph, matrix, weights or network file that the runs read, by its name.
         plugins: The names and hashes of the Python files that the command has loaded, also that of a study.
+        named: The settings whose names in the keys take precedence over recorded values, as those of `dsgd.named` do.
     """
 
     entries: Sequence[Entry] = ()
@@ -78,6 +80,7 @@ class Request:
     configs: dict[str, Any] = field(default_factory=dict)
     files: dict[str, str] = field(default_factory=dict)
     plugins: list[Any] = field(default_factory=list)
+    named: list[str] = field(default_factory=list)
 
     def place_in(self, folder: Path) -> Path:
         """Return the folder of its file and lock. A repeated request has the same one."""
@@ -89,7 +92,10 @@ class Request:
         (place := self.place_in(folder)).mkdir(parents=True, exist_ok=True)
         if job:
             write_atomically(place / JOB, json.dumps(vars(job)) + "\n")
-        write_atomically(place / REQUEST, json.dumps(vars(self) | {"entries": [*map(vars, self.entries)]}) + "\n")
+        content = vars(self) | {"entries": [*map(vars, self.entries)]}
+        if named := content.pop("named"):
+            write_atomically(place / NAMED, json.dumps({"settings": named}) + "\n")
+        write_atomically(place / REQUEST, json.dumps(content) + "\n")
 
 
 @dataclass(frozen=True)
@@ -112,6 +118,8 @@ def read_job(folder: Path, request: Request) -> JobRecord | None:
 def read_request(file: Path) -> Request:
     """Read a request's file. Raise ValueError if it is damaged, or OSError."""
     content = json_in(file)
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        content["named"] = [*map(str, json_in(file.with_name(NAMED))["settings"])]
     with suppress(TypeError, KeyError):
         entries = [Entry(**entry) for entry in content["entries"]]
         request = Request(**content | {"entries": entries})

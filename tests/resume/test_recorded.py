@@ -325,14 +325,12 @@ def test_a_comment_neither_trains_again_nor_splits_the_seeds(command):
 
     edit("net.py")
     assert command(*words, "seed=4,5")[0] == 0
-    label = "net.py #2"
-    for table in (command("table", "out")[1], Path("out/table.csv").read_text()):
-        assert (table.count("net.py #"), label in table, "sha256" in table, "data.py" in table) == (
-            2,
-            True,
-            False,
-            False,
-        )
+    labels = {f"net.py ({plugins.loaded()[0].code_sha256[:8]})": Path("out/table.csv").read_text()}
+    labels["net.py #2"] = command("table", "out")[1]
+    for label, table in labels.items():
+        assert (table.count("net.py "), label in table) == (2, True)
+        assert "sha256" not in table
+        assert "data.py" not in table
 
 
 @pytest.mark.parametrize(

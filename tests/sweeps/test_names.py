@@ -7,12 +7,15 @@ from pathlib import Path
 
 import networkx as nx
 import pytest
+import yaml
 from matplotlib.figure import Figure
-from torch import nn
+from torch import nn, optim
 
 import dsgd
 from dsgd.data import Dirichlet
 from dsgd.errors import KnobError
+from dsgd.gradients import Sam
+from dsgd.study import Results
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.names import labelled, with_names
 from tests.helpers.sweeps import LOSS, TINY
@@ -27,7 +30,7 @@ def make(net, **settings):
 
 
 def sweep(topology, **settings):
-    return dsgd.sweep(SMALL | {"topology": topology} | settings, "out")
+    return dsgd.sweep(topology=topology, out="out", **SMALL | settings)
 
 
 def names_in(text):
@@ -162,10 +165,11 @@ def test_a_name_that_is_also_a_component_selects_only_its_own_runs():
 @pytest.mark.thorough
 def test_data_frames_have_the_names():
     pytest.importorskip("pandas")
-    runs = dsgd.grid(make, net=[nx.Graph(graph, name=name) for name, graph in GRAPHS.items()])
-    for results in (dsgd.sweep(runs, "out"), dsgd.load_runs("out")):
+    graphs = [nx.Graph(graph, name=name) for name, graph in GRAPHS.items()]
+    for results in (sweep(graphs), dsgd.load_runs("out")):
+        assert yaml.safe_load(yaml.safe_dump(results.values_of("topology"))) == NAMES
         for frame in (results.table(), results.to_dataframe()):
-            assert ([*frame["net"].unique()], [*frame["n"].unique()]) == (NAMES, [4, 5])
+            assert ([*frame["topology"].unique()], [*frame["n"].unique()]) == (NAMES, [4, 5])
 
 
 @pytest.mark.thorough
@@ -180,3 +184,126 @@ def test_plain_values_keep_the_order_of_the_latest_call():
     for graphs in (["ring", "star"], ["star", "ring"]):
         sweep(graphs, n=4)
         assert dsgd.load_runs("out").values_of("topology") == graphs
+
+
+PATH, FULL, STAR = nx.path_graph(4), nx.complete_graph(4), nx.star_graph(3)
+
+
+def load_factory(keyword, settings):
+    def make_run(seed, **chosen):
+        return dsgd.Run(**SMALL | settings[chosen[keyword]], n=4, seed=seed)
+
+    dsgd.sweep(dsgd.grid(make_run, **{keyword: [*settings]}, seed=[0, 1]), "out")
+    return dsgd.load_runs("out")
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore:out. its commands")
+@pytest.mark.parametrize("form", ["keywords", "dict"])
+@pytest.mark.parametrize(
+    ("first", "second", "graphs"),
+    [([PATH, FULL], [STAR, PATH], 3), (dsgd.named(a=PATH, b=FULL), dsgd.named(b=PATH, a=FULL), 2)],
+)
+def test_a_name_means_one_graph_in_all_calls(form, first, second, graphs):
+    for topology, lr in ((first, [0.1, 0.2]), (second, [0.3])):
+        dsgd.sweep(SMALL if form == "dict" else dsgd.Run(**SMALL), "out", topology=topology, lr=lr)
+    loaded = dsgd.load_runs("out")
+    names = [row[0] for row in loaded.tabulate(rows="topology", columns="lr").rows]
+    assert [len(loaded.select(topology=name).values_of("rows")) for name in names] == [1] * graphs
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore:out. its commands")
+@pytest.mark.parametrize("change", [{"optimizer": "adamw"}, {"local_steps": 2}])
+def test_a_name_hides_nothing_that_differs_between_calls(change):
+    sweep(dsgd.named(a=PATH, b=FULL))
+    sweep(dsgd.named(c=STAR), **change)
+    assert change.keys() < {*dsgd.load_runs("out").tabulate(rows="topology").columns}
+
+
+@pytest.mark.slow
+def test_a_recorded_value_wins_over_a_free_keyword():
+    settings = {"consensus": {}, "sam": {"gradient": "sam"}, "centralized": {"algorithm": "centralized"}}
+    loaded = load_factory("algorithm", settings)
+    assert len(loaded.select(algorithm="consensus")) == 4
+    assert [*loaded.select(algorithm="consensus", gradient="sam")] == [*loaded.select(algorithm="sam")]
+
+
+@pytest.mark.thorough
+def test_a_keyword_that_spells_a_setting_only_labels_and_selects():
+    loaded = load_factory("model", {"small": {"model": "linear"}, "big": {"model": "mlp"}})
+    assert [*loaded.groups("model")["mlp",]] == [*loaded.select(model="big")]
+    assert [row[0] for row in loaded.tabulate().rows] == ["small", "big"]
+    assert [row[0] for row in loaded.tabulate(labels={"mlp": "MLP"}).rows] == ["linear", "MLP"]
+    gains = [loaded.final(LOSS, model="big").minus(loaded.final(LOSS, model=name)) for name in ("small", "linear")]
+    assert gains[0] == gains[1]
+
+
+@pytest.mark.thorough
+def test_recorded_settings_group_across_a_keyword():
+    kinds = {f"{graph}-{lr}": {"topology": graph, "lr": lr} for graph in ("ring", "star") for lr in (0.1, 0.2)}
+    loaded = load_factory("kind", kinds)
+    for options in ({"over": ["seed", "lr"]}, {"columns": "lr"}):
+        assert [row[0] for row in loaded.tabulate(**options).rows] == ["ring", "star"]
+    assert loaded.plot(x="lr").axes[0].get_legend_handles_labels()[1] == ["ring", "star"]
+
+
+@pytest.mark.slow
+def test_scripts_keep_recorded_columns_and_labels(dsgd_command):
+    load_factory("method", {"sharp": {"gradient": "sam"}, "base": {}})
+    assert "SAM" in dsgd_command("table", "out", "--label", "sam=SAM")[1]
+    assert "SAM" in dsgd_command("table", "out", "--label", "sharp=SAM", "--json")[1]
+    columns = json.loads(dsgd_command("table", "out", "--json")[1])["columns"]
+    assert (columns[:2], columns[-1]) == (["gradient", "rho"], "method")
+    run = json.loads(dsgd_command("show", "out", "--json")[1])["summary"]["runs"][0]
+    assert (run["values"]["gradient"], run["names"]["method"]) == ("sam", "sharp")
+
+
+@pytest.mark.thorough
+def test_a_dict_of_settings_keeps_its_labels_and_objects():
+    graphs = [nx.Graph(graph, name=name) for name, graph in GRAPHS.items()]
+    returned = dsgd.sweep(SMALL | {"topology": graphs, "gradient": [Sam(0.1)]}, "out")
+    labels = ["Graph #1", "Graph #2", "Graph #3"]
+    assert yaml.safe_load(yaml.safe_dump(returned.values_of("topology"))) == labels
+    assert names_in(returned.tabulate()) == dsgd.load_runs("out").values_of("topology") == NAMES
+    assert returned.tabulate(labels={"Graph #1": "Star"}).rows[0][0] == "Star"
+    pytest.importorskip("pandas")
+    assert [*returned.to_dataframe()["topology"].unique()] == labels
+    assert [*returned.table()["gradient"]] == [Sam(0.1)] * 3
+
+
+@pytest.mark.thorough
+def test_a_single_value_keeps_its_name():
+    sweep(dsgd.named(caves=PATH), seed=[0, 1])
+    assert counts() == [("caves", 2)]
+
+
+def test_named_lists_join_only_each_other():
+    assert (dsgd.named(a=1) + dsgd.named(b=2)).names == {"a": 1, "b": 2}
+    for first, second in ((dsgd.named(a=1), [2]), ([2], dsgd.named(a=1))):
+        with pytest.raises(KnobError, match=r"^named: "):
+            first + second
+
+
+@pytest.mark.thorough
+def test_no_table_or_error_names_a_digest():
+    optimizers = [partial(optim.AdamW, weight_decay=decay) for decay in (0, 0.5)]
+    settings = SMALL | {"n": 4, "lr": 0.01}
+    dsgd.sweep(settings | {"optimizer": optimizers}, "out")
+    assert dsgd.load_runs("out").tabulate().rows[0][0] == "AdamW(weight_decay=0)"
+    dsgd.sweep([dsgd.Run(**settings, optimizer=optimizer) for optimizer in optimizers], "listed")
+    assert dsgd.load_runs("listed").tabulate().columns[0] == "optimizer variant"
+    with pytest.raises(KnobError, match=r"^hue: (?!.*sha256)"):
+        dsgd.load_runs("out").plot(hue="unknown")
+
+
+@pytest.mark.slow
+def test_two_plots_on_the_same_axes_have_their_own_names_and_colours():
+    results = Results({Key(): [{"step": step, LOSS: 1.0} for step in range(2)]})
+    axes = Figure().add_subplot()
+    for name in ("hubs", "caves", None):
+        results.plot(LOSS, ax=axes, labels=name)
+    assert [name for name, _ in colours(axes.figure)] == ["hubs", "caves"]
+    assert len({line.get_color() for line in axes.lines}) == 3
+    with pytest.raises(KnobError, match="an argument for each"):
+        results.plot([LOSS, "step"])

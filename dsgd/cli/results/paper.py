@@ -12,6 +12,7 @@ from dsgd.cli.drawing import create_folder
 from dsgd.cli.results.report import naming_network, told_as
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.selection import selection_notes
+from dsgd.study.analysis.arms import arms_of, texts_of
 from dsgd.study.analysis.loading import UNFINISHED, Reading
 from dsgd.study.analysis.outcomes import main_column, names_epochs
 from dsgd.study.run_store import RESULTS
@@ -45,7 +46,6 @@ def plotted(
         ConfigError: A folder, column or option is wrong, or the file cannot be written.
     """
     from dsgd.reports.paper import ENDINGS, FAR, caveats, check_ending, drawn, explanations, save
-    from dsgd.study.analysis.arms import arms_of
     from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, setting_on_x, swept_settings
 
     with _naming("--out"):
@@ -63,7 +63,7 @@ def plotted(
     elif unfinished := len(reading.used(UNFINISHED)):
         warnings.warn(f"{unfinished} of {len(found)} runs are unfinished; the figure shows them so far", stacklevel=1)
     reading.check(states)
-    found = _on_networks(found, networks)
+    found = _on_networks(found, networks)._showing(_label_texts(labels), named if against_setting else named[1:])
     shown = columns or [main_column(found.values())]
     with _naming("--y or --x"):
         found = found.with_epochs() if names_epochs(*shown, x) else found
@@ -105,6 +105,11 @@ def _on_networks(found: Results, networks: Sequence[str]) -> Results:
     """Return the runs, on the networks if any are given."""
     with naming_network():
         return found.on(*networks) if networks else found
+
+
+def _label_texts(words: Sequence[str]) -> list[str]:
+    """Return all that can be the TEXT of TEXT=NEW words."""
+    return [word[: sign.start()] for word in words for sign in re.finditer("=", word)]
 
 
 def read_labels(given: Sequence[str], texts: Sequence[str]) -> dict[str, str]:
@@ -150,6 +155,13 @@ def tabulated(
     found = _on_networks(reading.results(RESULTS), networks)
     layout["flag"] = True
     to_csv = out is not None and out.suffix.lower() == ".csv"
+    named = [name for option in OF_SETTINGS for name in layout.get(option, ())]
+    found = found._showing(_label_texts(labels), named)
+    is_fixed = not labels and not any(options.values())  # scripts rely on the columns and units of this JSON and CSV
+    if (to_csv or as_json) and not is_fixed:
+        recorded = found._released(named)
+        if (texts_of(found) - texts_of(recorded)).isdisjoint([*_label_texts(labels), *_asked_values(layout)]):
+            found = recorded
     shown = columns
     if not (columns or layout.get("target") or to_csv or as_json):
         shown = found._reported([main_column(found.values())])
@@ -163,7 +175,7 @@ def tabulated(
     values: dict[str, Any] = {"columns": made.columns, "rows": unmarked.rows, "notes": notes}
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None
-    if not labels and not any(options.values()):  # scripts rely on the columns and units of this JSON and CSV
+    if is_fixed:
         found = found.with_epochs() if names_epochs(*columns) else found
         fixed = listing(found._deriving(*columns), columns)
         values = {"columns": [*fixed.columns], "rows": [[*row] for row in fixed.rows]}
@@ -200,6 +212,12 @@ def _in_python(options: Mapping[str, Any]) -> dict[str, Any]:
 def _separating(options: Mapping[str, Any]) -> list[str]:
     """Return the settings by which the options of `_in_python` put runs into different curves or cells."""
     return [name for option in OF_SETTINGS if option not in ("over", "show") for name in options.get(option, ())]
+
+
+def _asked_values(options: Mapping[str, Any]) -> list[str]:
+    """Return the values that the options of `_in_python` select, as `--rows graph=ring,star` does."""
+    lists = (values for option in OF_SETTINGS for values in dict(options.get(option, ())).values())
+    return [value for values in lists for value in values or ()]
 
 
 def _settings(words: Sequence[str]) -> dict[str, list[str] | None]:

@@ -9,8 +9,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.quantities import number_in
+from dsgd.reports.part_names import heading, is_opaque
 from dsgd.reports.settings import as_typed
-from dsgd.study.analysis.keys import FULL_PATHS, Key, columns_of, labels_of, selectors, setting_name, settings_of
+from dsgd.study.analysis.keys import (
+    FULL_PATHS,
+    Key,
+    columns_of,
+    group_alike,
+    labels_of,
+    selectors,
+    setting_name,
+    settings_of,
+)
 from dsgd.targets import did_you_mean
 from dsgd.training.recipe.lr_scaling import LrScaling
 
@@ -140,22 +150,26 @@ class Arms:
 def resolved(keys: Collection[Key], names: Names) -> Names:
     """Return an option's settings, in any spelling that trains them, by the names that the keys have."""
     if isinstance(names, Mapping):
-        return {setting_name(keys, name): _as_shown(keys, name, values) for name, values in names.items()}
+        return {setting_name(keys, name): values for name, values in names.items()}
     return setting_name(keys, names) if isinstance(names, str) else [setting_name(keys, name) for name in listed(names)]
 
 
-def _as_shown(keys: Collection[Key], spelling: str, values: Sequence[Any] | None) -> Sequence[Any] | None:
-    """Return an option's values as the keys show them: the name for an object, or for a label of dsgd 0.5."""
-    renamed = [key for key in keys if key._alias or labels_of(key) != dict(key.settings)]
-    if values is None or not renamed:
-        return values
-    name = setting_name(keys, spelling)
+def _as_shown(keys: Collection[Key], spelled: Sequence[Key], name: str, values: Sequence[Any]) -> list[Any]:
+    """Return an option's values as the `spelled` keys show them: the name for an object, or for a label of dsgd 0.5."""
+    if not any(key._alias for key in keys):
+        return listed(values)
     shown = []
     for value in listed(values):
-        wanted = selection(keys, {spelling: value})
-        labels = dict.fromkeys(settings_of(key).get(name) for key in renamed if key.fits(wanted))
-        shown += [*labels] or [value]
+        wanted = selection(keys, {name: value})
+        labels = (settings_of(own).get(name) for key, own in zip(keys, spelled, strict=True) if key.fits(wanted))
+        shown += [*dict.fromkeys(labels)] or [value]
     return shown
+
+
+def texts_of(keys: Iterable[Key]) -> set[str]:
+    """Return the texts that tables and legends have for the settings of keys."""
+    pairs = (pair for key in keys for pair in key.shown)
+    return {text for name, value in pairs for text in (name, as_typed(value), named_value(name, value))}
 
 
 def resolve_options(keys: Collection[Key], options: Options, *fields: str) -> Options:
@@ -194,6 +208,8 @@ def no_run_with(keys: Collection[Key], settings: Mapping[str, Any]) -> str:
 
 def _expected_setting(keys: Collection[Key], given: str, known: Collection[str]) -> str:
     """Return the end of the message for an unknown setting: the closest spelling, and then all settings."""
+    opaque = {name for key in keys for name, path in key.paths if is_opaque(path)}
+    known = [name for name in known if name not in opaque]
     spellings = [*known, *FULL_PATHS, *(path.removesuffix(".name") for key in keys for _, path in key.paths)]
     hint = did_you_mean(given, [one for one in dict.fromkeys(spellings) if setting_name(keys, one) in known])
     return f"{hint}; expected a setting in which the runs differ: {', '.join(dict.fromkeys(known)) or 'none does'}"
@@ -205,7 +221,7 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
     Raises:
         KnobError: An option names a setting or a value that no run has, or a setting that another option has.
     """
-    spelled = _spelled_as_asked([*results], asked.values())
+    spelled = _spelled_as_asked(_recorded_if_asked([*results], asked), asked.values())
     runs = [(settings_of(key), key) for key in spelled]
     known = dict.fromkeys(name for settings, _ in runs for name in settings)
     orders = {name: _in_order(settings.get(name) for settings, _ in runs) for name in known}
@@ -218,7 +234,8 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
                 raise bad_value(option, name, f"a setting that is not in {taken[name]} already")
             taken[name] = option
             if isinstance(names, Mapping) and (wanted := names[name]) is not None:
-                orders[name] = [_among(orders[name], value, option, name) for value in listed(wanted)]
+                values = _as_shown(results, spelled, name, wanted)
+                orders[name] = [_among(orders[name], value, option, name) for value in values]
                 runs = [(settings, key) for settings, key in runs if settings.get(name) in orders[name]]
                 if not runs:
                     raise bad_value(option, {name: wanted}, "values that some run has, with the others asked for")
@@ -233,11 +250,6 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
 def _spelled_as_asked(keys: Sequence[Key], asked: Iterable[Names]) -> Sequence[Key]:
     """Show a part by its single settings if an option names one, as in x="share" or {"compressor": ["top_k"]}."""
     wanted = {name: names[name] if isinstance(names, Mapping) else None for names in asked for name in listed(names)}
-    if all(key._alias for key in keys):
-        shown = {name for key in keys for name, _ in key.shown}
-        recorded = {name for key in keys for name, _ in key.paths}
-        if wanted.keys() - shown and wanted.keys() <= recorded:
-            keys = [*map(_as_recorded, keys)]
     for part in {part for key in keys for part, _ in key.joined}:
         inner = {name for key in keys for name, _ in dict(key.joined).get(part, ())} - {part}
         texts = [dict(key.shown).get(part) for key in keys]
@@ -246,12 +258,36 @@ def _spelled_as_asked(keys: Sequence[Key], asked: Iterable[Names]) -> Sequence[K
     return keys
 
 
-def _as_recorded(key: Key) -> Key:
-    """Return an equal key that shows a loaded run's recorded settings in place of the keywords of its sweep."""
-    alias, values = key._alias or key, settings_of(key)
-    names = [name for name, _ in key.paths if name in dict(alias.shown + key.shown)]
-    key = key.shown_as(Key(**{name: values[name] for name in [*dict(alias.shown), *names]}))
-    return key.followed_by(dict(alias.following)).joining({part: dict(own) for part, own in alias.joined})
+def _recorded_if_asked(keys: Sequence[Key], asked: Mapping[str, Names]) -> Sequence[Key]:
+    """Show loaded runs by their recorded settings, if the options group them as the swept settings cannot."""
+    aliases = [key._alias for key in keys if key._alias and key.paths]
+    if not keys or len(aliases) < len(keys):
+        return keys
+    wanted = {setting_name(aliases, name): name for names in asked.values() for name in listed(names)}
+    if not wanted.keys() <= {name for alias in aliases for name in settings_of(alias)}:
+        return keys
+
+    def others(key: Key, names: Collection[str]) -> dict[str, Any]:
+        return {name: value for name, value in key.shown if name not in (*names, *dict(key.following))}
+
+    over = listed(asked.get("over", ()))
+    over += [setting_name(aliases, name) for name in over]
+    means = ([repr(others(key, over)) for key in some] for some in (keys, aliases))
+    is_swept = {*wanted.values()} <= others(keys[0], ()).keys()
+    if is_swept and (not {*over} - {SEED} or keys[0]._is_named or group_alike(*means)):
+        return keys
+
+    columns = {}
+    recorded, named = [*map(settings_of, aliases)], [*map(settings_of, keys)]
+    for setting in dict.fromkeys(name for alias in aliases for name, _ in alias.shown):
+        name = wanted.get(setting) or heading(setting, dict(keys[0].paths).get(setting, ""))
+        values, labels = [one.get(setting) for one in recorded], [one.get(name) for one in named]
+        columns[name] = labels if group_alike(values, labels) or (keys[0]._is_named and None in values) else values
+    shown = (tuple((name, values[i]) for name, values in columns.items()) for i in range(len(keys)))
+    return [
+        key._with(shown=pairs, following=alias.following, joined=alias.joined)
+        for key, alias, pairs in zip(keys, aliases, shown, strict=True)
+    ]
 
 
 def _in_order(values: Iterable[Any]) -> list[Any]:

@@ -38,17 +38,25 @@ def plot(
     out: str | Path | None = None,
     width: float | None = None,
     height: float | None = None,
-    labels: Mapping[str, str] | None = None,
+    labels: Mapping[str, str] | str | None = None,
     networks: Networks = dict,
     ax: object = None,
     nodes: Callable[[], NodeHistories] = dict,
     **look: Any,
 ) -> Any:
     """Draw the runs, and save the figure if `out` is given. `Results.plot` explains the options."""
+    for column in columns:
+        if isinstance(column, list | tuple):
+            raise bad_value("columns", column, f"an argument for each: plot({', '.join(map(repr, column))})")
     if any(str(column) in NODE_COLUMNS for column in columns):
         parts = _node_panels(nodes(), columns, x, Look(**look), networks)
     else:
         parts = panels(results, columns, x, Look(**look), networks)
+    if isinstance(labels, str):
+        if any(len(part.series) != 1 or part.scheme for part in parts):
+            raise bad_value("labels", labels, "new texts by the old ones, such as {'ring': 'Ring'}")
+        parts = [replace(part, series=[replace(part.series[0], label=labels)]) for part in parts]
+        labels = None
     for caveat in caveats(parts, labels or {}):
         warnings.warn(caveat, stacklevel=4)
     return finished_figure(drawn(parts, width, height, labels, ax), out, ax)

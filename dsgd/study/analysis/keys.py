@@ -39,8 +39,12 @@ class Key:
     paths: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
     # The settings of a loaded run as its sweep spelled them, for data frames.
     typed: tuple[tuple[str, Any], ...] = field(default=(), compare=False, repr=False)
-    # Other settings and values that select the run: those of dsgd 0.5, or the free keywords of a loaded run's grid.
+    # The key as dsgd 0.5 had it, without names. It still selects the run, and programs get its values.
     _alias: Key | None = field(default=None, compare=False, repr=False)
+    # True if the names take precedence over the alias. No release had their forms: `dsgd.named`, and swept keywords.
+    _is_named: bool = field(default=False, compare=False, repr=False)
+    # A factory's keywords that only select, because some of their values are also those of a recorded setting.
+    _keywords: tuple[tuple[str, Any], ...] = field(default=(), compare=False, repr=False)
 
     def __init__(self, **settings: Any) -> None:
         object.__setattr__(self, "settings", tuple(settings.items()))
@@ -76,9 +80,9 @@ class Key:
         object.__setattr__(key, "typed", tuple(typed))
         return key
 
-    def _with_alias(self, alias: Key | None) -> Key:
+    def _with(self, **fields: Any) -> Key:
         key = copy(self)
-        object.__setattr__(key, "_alias", alias)
+        vars(key).update(fields)
         return key
 
     def spelled_out(self, part: str) -> Key:
@@ -92,8 +96,8 @@ class Key:
         """Return the key without a setting and, if that is a part, without its parameters. The rest is shown alike."""
         gone = {part, *dict(dict(self.joined).get(part, ()))}
         shown, following = ({k: v for k, v in some if k not in gone} for some in (self.shown, self.following))
-        key = self._with_alias(None).without([*gone]).shown_as(Key(**shown)).followed_by(following)
-        key = key._with_alias(self._alias and self._alias.without_part(part))
+        key = self._with(_alias=None).without([*gone]).shown_as(Key(**shown)).followed_by(following)
+        key = key._with(_alias=self._alias and self._alias.without_part(part))
         return key.joining({name: dict(own) for name, own in self.joined if name != part})
 
     def extended(self, name: str, value: Any) -> Key:
@@ -101,14 +105,17 @@ class Key:
         key = copy(self)
         for own in ("settings", "shown"):
             object.__setattr__(key, own, (*vars(self)[own], (name, value)))
-        return key._with_alias(self._alias and self._alias.extended(name, value))
+        return key._with(_alias=self._alias and self._alias.extended(name, value))
 
     def chosen(self) -> Key:
         """Return the key without the settings that follow from others, and those that this run does not have."""
-        following = dict(self.following)
+        following = dict((self._alias if self._alias and self._alias == self else self).following)
         return Key(**{name: value for name, value in self.settings if name not in following and value is not None})
 
     def __getitem__(self, name: str) -> Any:
+        former = released(self)
+        if former is not self and (setting := setting_name([former], name)) in dict(former.settings):
+            return former[setting]
         settings = dict(selectors(self))
         return settings[name if name in settings else setting_name([self], name)]
 
@@ -123,12 +130,17 @@ class Key:
 
     def without(self, names: Sequence[str]) -> Key:
         """Return the key without the settings of these names."""
-        alias = self._alias
-        if alias and {*names} & {*alias.keys()} - {*self.keys()}:
-            return alias.without(names)
-        key = Key(**{name: value for name, value in self.settings if name not in names})
-        key = key.shown_as(Key(**{name: label for name, label in labels_of(self).items() if name not in names}))
-        key = key._with_alias(alias and alias.without(names))
+        alias, settings, shown = self._alias, dict(self.settings), labels_of(self)
+        if alias and self.paths:
+            swept = {name: value for name, value in self.shown if name not in dict(self.following)}
+            if {*names} & swept.keys() - settings.keys():
+                settings = swept
+            elif {*names} & {*alias.keys()} - swept.keys():
+                return alias.without(names)
+            shown = {name: value for name, value in self.shown if name in swept | settings}
+        key = Key(**{name: value for name, value in settings.items() if name not in names})
+        key = key.shown_as(Key(**{name: label for name, label in shown.items() if name not in names}))
+        key = key._with(_alias=alias and alias.without(names), _is_named=self._is_named)
         typed = (one for one in self.typed if setting_name([self], one[0]) not in names)
         key = key._with_paths(self.paths, typed) if self.paths else key
         return key.followed_by(dict(self.following)) if self.following else key
@@ -154,24 +166,30 @@ def hashable(value: Any) -> Any:
     return str(value) if isinstance(value, dict) else value
 
 
+def released(key: Key) -> Key:
+    """Return the key whose settings and values programs rely on: that of dsgd 0.5, if it had this form of sweep."""
+    return key._alias if isinstance(key, Key) and key._alias and not key._is_named else key
+
+
 def labels_of(key: Key) -> dict[str, Any]:
     """Return the settings of a key with names in place of objects."""
     shown = dict(key.shown)
-    return {name: value if is_plain(value) else shown.get(name, value) for name, value in key.settings}
+    has_labels = key._alias and not key.paths  # such as "Graph #1"
+    return {name: one if is_plain(one) and not has_labels else shown.get(name, one) for name, one in key.settings}
 
 
 def selectors(key: Key) -> tuple[tuple[str, Any], ...]:
     """Return each setting and value that selects a run. A setting may have several values, the key's own one last."""
     if key._alias is None:
-        return key.shown + key.settings
+        return key._keywords + key.shown + key.settings
     decided = tuple(pair for pair in key.following if pair[0] in dict(key._alias.shown))
-    return decided + selectors(key._alias) + key.shown + key.settings
+    return key._keywords + decided + selectors(key._alias) + key.shown + key.settings
 
 
 def current_key(keys: Iterable[Key], key: Key) -> Key:
     """Return the one of the keys that another stands for, by its alias or its names. Raise KeyError if none does."""
     for own in keys:
-        if isinstance(own, Key) and key in (own._alias or own, Key(**labels_of(own))):
+        if isinstance(own, Key) and key in (own._alias or own, Key(**labels_of(own)), Key(**dict(own.shown))):
             return own
     raise KeyError(key)
 
@@ -181,6 +199,16 @@ def columns_of(key: Key) -> dict[str, Any]:
     values, paths = settings_of(key), dict(key.paths)
     names = dict(key.settings + key.shown + selectors(key))
     return {name: values[name] for name in names if name in dict(key.shown) or not is_opaque(paths.get(name, ""))}
+
+
+def count_groups(columns: Iterable[Sequence[Any]]) -> int:
+    """Return the number of different rows in columns that have a value for each run."""
+    return len({*zip(*columns, strict=True)}) or 1
+
+
+def group_alike(first: Sequence[Any], second: Sequence[Any]) -> bool:
+    """Return True if the same runs agree in the first values as in the second."""
+    return count_groups([first]) == count_groups([second]) == count_groups([first, second])
 
 
 def settings_of(key: Key) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_index import INDEX, Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
-from dsgd.study.analysis.keys import FULL_PATHS, hashable
+from dsgd.study.analysis.keys import FULL_PATHS, hashable, released
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
 from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys
@@ -158,7 +158,7 @@ class Reading:
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
         found, swept = results_of(records, _typed_settings(runs), runs), {run.path: run.entry.key for run in runs}
-        known = [(swept[path], dict(key.shown)) for key, (path, _) in found._recorded.items()]
+        known = [(swept[path], dict(released(key).shown + key.shown)) for key, (path, _) in found._recorded.items()]
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found

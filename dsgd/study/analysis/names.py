@@ -24,11 +24,19 @@ class Named(list[Value]):
 
     names: Mapping[str, Value] = {}
 
+    def __add__(self, other: list[Any]) -> Named[Any]:
+        if not isinstance(other, Named):
+            raise KnobError("named", "got values without names added to it; expected all values in dsgd.named(...)")
+        return named(self.names, **other.names)
 
-class _Label(str):
-    """A name that was taken from an object. Its `former` label, that of dsgd 0.5, still selects its runs."""
+    def __radd__(self, other: list[Any]) -> Named[Any]:
+        return self + other
 
-    former: Any
+
+class Name(str):
+    """A swept value's name on its way into the index. `former` is the label that dsgd 0.5 gave to the object."""
+
+    former: Any = None
 
 
 def named(values: Mapping[str, Value] | None = None, /, **more: Value) -> Named[Value]:
@@ -65,15 +73,15 @@ def labelled(values: Iterable[Value]) -> dict[Any, Value]:
     if isinstance(values, Named):
         if values != [*values.names.values()]:
             raise KnobError("named", "got a list that was changed afterwards; expected all values in dsgd.named(...)")
-        return dict(values.names)
+        return {Name(name): value for name, value in values.names.items()}
 
     values = [*values]
     by_label = {}
     for value, name, label in zip(values, _numbered(values, _name), _numbered(values, _kind), strict=True):
-        if name == label or _is_component(value) or isinstance(label, tuple):
+        if is_plain(value) or isinstance(label, tuple):
             by_label[label] = value
         else:
-            name = _Label(as_typed(name))
+            name = Name(as_typed(name))
             name.former = label
             by_label[name] = value
     return by_label
@@ -106,15 +114,43 @@ def with_names(runs: Mapping[Key, Value]) -> dict[Key, Value]:
     for key, run in runs.items():
         shown, former = dict(key.shown), {}
         for setting, value in key.settings:
-            if isinstance(value, _Label) and value.former not in names[setting]:
+            if isinstance(value, Name) and value.former is not None and value.former not in names[setting]:
                 former[setting] = value.former
             elif not is_plain(value) and not is_plain(shown.get(setting)):
                 shown[setting] = names[setting][value]
         named_key = key.shown_as(Key(**shown))
-        if former:
-            named_key = named_key._with_alias(Key(**dict(key.settings) | former))
+        if former or named_key.shown != key.shown:
+            named_key = named_key._with(_alias=Key(**dict(key.settings) | former), _is_named=bool(names_in([key])))
         renamed[named_key] = run
     return renamed
+
+
+def names_in(keys: Iterable[object]) -> list[str]:
+    """Return the settings whose names take precedence over recorded values, for the index."""
+    pairs = (pair for key in keys if isinstance(key, Key) for pair in key.settings)
+    return sorted({setting for setting, value in pairs if isinstance(value, Name)})
+
+
+def with_former_labels(runs: Mapping[Key, Value]) -> dict[Key, Value]:
+    """Return the runs of a dict of settings by their keys of dsgd 0.5, which only show the objects' names."""
+    relabelled = {}
+    for key, run in runs.items():
+        labels = {name: one.former for name, one in key.settings if isinstance(one, Name) and one.former is not None}
+        former = Key(**dict(key.settings) | labels)
+        relabelled[former.shown_as(key)._with(_alias=former) if labels else key] = run
+    return relabelled
+
+
+def with_plain_names(key: Key) -> Key:
+    """Return an equal key whose names are plain strings, which any library can save."""
+    if not isinstance(key, Key):
+        return key
+
+    def plain(pairs: Iterable[tuple[str, Any]]) -> tuple[tuple[str, Any], ...]:
+        return tuple((name, str(value) if isinstance(value, Name) else value) for name, value in pairs)
+
+    alias = key._alias and with_plain_names(key._alias).followed_by(dict(key.following))
+    return key._with(settings=plain(key.settings), shown=plain(key.shown), _alias=alias)
 
 
 def with_sizes(runs: Mapping[Key, Run]) -> Mapping[Key, Run]:

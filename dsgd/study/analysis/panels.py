@@ -208,7 +208,8 @@ def panel(
     arms = arms_of(results, **look.settings, x=[x] * (x in own))
     percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
     y = outcome(arms.histories, column, percent)
-    hidden = set(arms.following) - {name for key in results if not key._alias for name, _ in key.settings}
+    unnamed = [key for key in results if not (key._alias and key.paths)]
+    hidden = set(arms.following) - {name for key in unnamed for name, _ in key.settings}
     # Colours and dashes are given out over all runs, so that all panels have the same.
     named = replace(arms, names=[name for name in arms.names if name not in apart])
     curves, scheme = _curves(named, look, x if x in own else "", hidden)

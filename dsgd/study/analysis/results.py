@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
@@ -37,10 +37,10 @@ from dsgd.reports.selection import (
     stopped_early,
 )
 from dsgd.statistics import FEW_SEEDS
-from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection
+from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection, texts_of
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
-from dsgd.study.analysis.keys import columns_of, current_key, labels_of, selectors
+from dsgd.study.analysis.keys import columns_of, current_key, released, selectors, settings_of
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
@@ -195,6 +195,27 @@ class Results(Mapping[Key, History]):
         if self._fallback and (names := (wider - own) & asked):
             warnings.warn(f"using replaced runs too, since only they differ in {min(names)}", stacklevel=3)
             return self._fallback
+        return self
+
+    def _released(self, *options: Names) -> Results:
+        """Return the runs by their `released` keys, unless an option needs a name that these lack."""
+        keys = {key: released(key) for key in self}
+        asked = {name for option in options for name in listed(resolved(keys.values(), option))}
+        if len({*keys.values()}) < len(keys) or asked - {name for key in keys.values() for name in settings_of(key)}:
+            return self
+
+        def rekeyed(values: Mapping[Key, Made]) -> dict[Key, Made]:
+            return {keys[key]: value for key, value in values.items() if key in keys}
+
+        results = self._with(rekeyed(self), self._fallback and self._fallback._released())
+        results._recorded, results._networks = rekeyed(self._recorded), rekeyed(self._networks)
+        return results
+
+    def _showing(self, texts: Iterable[object], *options: Names) -> Results:
+        """Return the `_released` runs if names have replaced one of the texts, such as those that labels refer to."""
+        parts = {part for text in map(str, texts) for part in (text, *text.split(", "))}
+        if parts and parts & (texts_of(map(released, self)) - texts_of(self)):
+            return self._released(*options)
         return self
 
     def _has(self, column: str) -> bool:
@@ -410,7 +431,9 @@ class Results(Mapping[Key, History]):
         self._warn_of_divergence()  # their last rows have no measurements
         self._warn_of_epsilon(FULL_EPSILON)
         runs = self._with_derived() if any(one.active for one in self._selections().values()) else self
-        frame = pd.DataFrame([{**columns_of(key), **labels_of(key), **rows[-1]} for key, rows in runs.items()])
+        frame = pd.DataFrame([{**dict(released(key).settings), **rows[-1]} for key, rows in runs.items()])
+        names = pd.DataFrame([*map(columns_of, runs)])
+        frame = frame.join(names[[name for name in names if name not in frame]])
         return frame[sorted(frame, key=is_derived)]
 
     def to_dataframe(self, *, per_node: bool = False) -> pd.DataFrame:
@@ -524,7 +547,7 @@ class Results(Mapping[Key, History]):
         out: str | Path | None = None,
         width: float = USUAL_WIDTH,
         height: float | None = None,
-        labels: Mapping[str, str] | None = None,
+        labels: Mapping[str, str] | str | None = None,
         hue: Names = (),
         style: Names = (),
         band: str | None = USUAL_BAND,
@@ -549,7 +572,7 @@ class Results(Mapping[Key, History]):
             out: A PDF, SVG or PNG file to write.
             width: Inches of the whole figure. By default 3.25, a column of many venues; 6.75 for several networks.
             height: Inches; by default it follows from the width.
-            labels: Other texts for labels, such as `{"ring": "Ring"}`.
+            labels: Other texts for labels, such as `{"ring": "Ring"}`; or the name of a single curve.
             hue: The setting that chooses the colour, or several. `{"graph": ["ring", "star"]}` selects and orders.
             style: The same for the dashes.
             band: "ci" for Student's 95 % interval, "std" for one standard deviation, "range" from the least to the
@@ -571,9 +594,10 @@ class Results(Mapping[Key, History]):
             InputError: No run has a column or setting, an option is wrong, or `out` has another ending.
         """
         from dsgd.study.analysis.figure import plot
-        from dsgd.study.analysis.panels import Look
+        from dsgd.study.analysis.panels import Look, setting_on_x
 
         found = self._differing_in(hue, style, over, x, col, row)
+        found = found._showing(listed(labels or ()), hue, style, over, col, row, setting_on_x(found, x) or ())
         found = found.with_epochs() if names_epochs(*columns, x) else found
         found = found._for_plot(columns, x)
         band = AUTO if band is USUAL_BAND else band
@@ -637,6 +661,8 @@ class Results(Mapping[Key, History]):
             rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target, flag
         )
         found = self._differing_in(rows, columns, over)
+        settings = [*listed(show or ()), *([bold] if isinstance(bold, str) else [])]
+        found = found._showing([*(labels or ()), *resolved(found, settings)], rows, columns, over, show or ())
         found = found.with_epochs() if names_epochs(*measured) else found
         check_epsilon_known(measured, found._selections().values())
         found._warn_of_epsilon(*measured)  # CSV has no notes

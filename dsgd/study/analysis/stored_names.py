@@ -6,16 +6,17 @@ Several calls can fill one folder, so a name replaces a recorded setting only if
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import fields, is_dataclass
 from typing import Any
 
 from dsgd.quantities import number_in
-from dsgd.reports.part_names import is_opaque, without_digests
+from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_index import Entry
-from dsgd.study.analysis.arms import SEED
-from dsgd.study.analysis.keys import Key, hashable, setting_name, settings_of
+from dsgd.study.analysis.arms import RATES, SEED
+from dsgd.study.analysis.keys import Key, count_groups, group_alike, hashable, setting_name, settings_of
 from dsgd.study.run_store import EQUIVALENCE, StoredRun
 
 Columns = dict[str, list[Any]]  # settings with a value for each run
@@ -51,48 +52,72 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
         return []
     paths = dict(keys[0].paths)
     released = _columns([dict(key.shown) for key in keys])
-    recorded = {name: without_digests(paths.get(name, name), values) for name, values in released.items()}
+    recorded = {}
+    for name, values in released.items():
+        path = paths.get(name, name)
+        recorded[heading(name, path)] = without_digests(path, values)
     has_objects = any(map(is_opaque, paths.values()))
-    swept, names = _swept(keys, runs, recorded)
+    preferred = {name for run in runs for name in run.request.named}
+    swept, names = _swept(keys, runs, recorded, preferred)
+    for name in [name for name in names if name not in preferred]:
+        setting = setting_name(keys, name)
+        if ambiguous := _ambiguous(swept[name], [dict(key.shown + key.settings).get(setting) for key in keys]):
+            names.remove(name)
+            keys = [
+                key if value in ambiguous else key._with(_keywords=(*key._keywords, (setting, value)))
+                for key, value in zip(keys, swept.pop(name), strict=True)
+            ]
     if not names and not has_objects and recorded == released:
         return [*keys]
 
     settings, beside = recorded, Columns()
     following = _columns([dict(key.following) for key in keys])
     if names:
-        settings, beside = _with_recorded(swept, recorded, runs)
+        settings, beside = _with_recorded(swept, recorded, keys, runs)
         following = {name: one for name, one in following.items() if name not in swept and one not in swept.values()}
     for setting in (name for name in recorded if name not in settings):
         following[setting] = recorded[setting]
-        if has_objects and setting in ("graph", "model"):  # `--rows graph` shows the names too
-            alike = (swept[name] for name in names if _group_alike(swept[name], recorded[setting]))
+        if has_objects and (
+            setting in ("graph", "model") or setting not in released
+        ):  # `--rows graph` shows the names too
+            alike = (swept[name] for name in names if group_alike(swept[name], recorded[setting]))
             following[setting] = next(alike, recorded[setting])
         elif recorded[setting] in swept.values():
             del following[setting]
 
-    # Programs unpack loaded keys, so readable settings stay unless a name takes the place of their values.
-    renames = has_objects or any(setting_name(keys, name) in recorded for name in names)
-    renames = renames and _count(settings.values()) == len(keys)
-    taken = {(name, value) for name in names for value in swept[name]}
+    # Programs unpack loaded keys, so these keep their settings if they are readable, or if a keyword spells one.
+    is_named = bool(preferred & {*names})
+    collides = any(setting_name(keys, name) in dict(keys[0].settings) for name in names)
+    renames = (is_named or (has_objects and not collides)) and count_groups(settings.values()) == len(keys)
+    taken = {(name, value) for name in preferred & {*names} for value in swept[name]}
     named = []
     for i, old in enumerate(keys):
-        key = Key(**_row(settings, i))
-        # In `model=named(mlp=..., wide=...)`, "mlp" must not select both.
-        alias = Key(**dict(pair for pair in old.settings if pair not in taken or pair in key.settings))
-        if not renames:
-            key, alias = old, key
-        alias = alias.shown_as(Key(**dict(pair for pair in old.shown if pair not in taken or pair in key.settings)))
-        alias = alias.followed_by(dict(old.following)).joining({part: dict(own) for part, own in old.joined})
+        key = Key(**_row(settings, i)) if renames else old
         key = key.shown_as(Key(**_row(settings | beside, i))).followed_by(_row(following, i))
         key = key.joining({part: dict(own) for part, own in old.joined if part in settings})
         typed = dict(old.typed) | {name: swept[name][i] for name in names}
-        named.append(key._with_paths(old.paths, typed.items())._with_alias(alias._with_paths(old.paths)))
+        # In `model=named(mlp=..., wide=...)`, "mlp" must not select both.
+        alias = old._with(
+            settings=tuple(pair for pair in old.settings if pair not in taken or pair in key.shown),
+            shown=tuple(pair for pair in old.shown if pair not in taken or pair in key.shown),
+        )
+        named.append(key._with_paths(old.paths, typed.items())._with(_alias=alias, _is_named=is_named))
     return named
 
 
-def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns) -> tuple[Columns, list[str]]:
+def _ambiguous(names: Sequence[Any], recorded: Sequence[Any]) -> set[Any]:
+    """Return the names that stand for other runs than the recorded value with the same spelling does."""
+    differing = {one for pair in zip(names, recorded, strict=True) if pair[0] != pair[1] for one in pair}
+    return differing & {*names} & {*recorded} - {None}
+
+
+def _swept(
+    keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns, preferred: set[str]
+) -> tuple[Columns, list[str]]:
     """Return the settings that calls have swept, and those of them that say more than the recorded settings."""
     arms = [repr([pair for pair in key.settings if not pair[0].endswith(SEED)]) for key in keys]
+    calls = _calls(runs)
+    objects = {path.partition(".")[0] for _, path in keys[0].paths if is_opaque(path)}
     swept, names = {}, []
     for name, values in _columns([*map(_indexed_key, runs)]).items():
         setting = setting_name(keys, name)
@@ -101,14 +126,41 @@ def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns) ->
         if len({*known}) > 1 and all((setting, text) in key.settings + key.shown for text, key in texts):
             swept[name] = known
             continue
-        values = _latest_names(values, arms, runs)
-        if len({*values} - {None}) < 2 and (not texts or len({*known}) < 2):
+        parts = [repr(run.entry.config.get(name)) for run in runs]
+        is_part = name in preferred | objects and name in runs[0].entry.config and _decide([parts, calls], values)
+        values = _latest_names(values, parts if is_part else arms, calls)
+        values = _with_one_meaning(values, setting, recorded, calls)
+        if name not in preferred and len({*values} - {None}) < 2 and (not texts or len({*known}) < 2):
             continue
         values = [other if value is None else value for value, other in zip(values, known, strict=True)]
         if _decide([arms], values):  # otherwise it stands for the seed, over which tables average
             swept[name] = values
             names.append(name)
     return swept, names
+
+
+def _calls(runs: Sequence[StoredRun]) -> list[int]:
+    """Return the number of each run's call, from 1 for the earliest."""
+    requests = dict.fromkeys(id(run.request) for run in sorted(runs, key=lambda run: run.request.order))
+    numbers = {request: number for number, request in enumerate(requests, 1)}
+    return [numbers[id(run.request)] for run in runs]
+
+
+def _with_one_meaning(names: Sequence[Any], setting: str, recorded: Columns, calls: Sequence[int]) -> list[Any]:
+    """Return one setting's names. If a later call has given `a` to another value, the earlier one is `a (call 1)`."""
+    columns = [
+        values
+        for other, values in recorded.items()
+        if other == setting or (other not in (SEED, "state", "n", *RATES) and not _decide([calls], values))
+        if _decide([names, calls], values)
+    ]
+    meanings: dict[str, dict[tuple[Any, ...], str]] = defaultdict(dict)
+    distinct = [*names]
+    for i in sorted(range(len(names)), key=lambda i: -calls[i]):
+        if isinstance(name := names[i], str):
+            label = f"{name} (call {calls[i]})" if meanings[name] else name
+            distinct[i] = meanings[name].setdefault(tuple(values[i] for values in columns), label)
+    return distinct
 
 
 def _indexed_key(run: StoredRun) -> dict[str, Any]:
@@ -118,50 +170,60 @@ def _indexed_key(run: StoredRun) -> dict[str, Any]:
     key = {name: hashable(value) for name, value in run.entry.key.items() if not isinstance(value, dict)}
     if (run.path.parent.parent / EQUIVALENCE).is_file():
         key.pop("batch", None)
-    return {name: value for name, value in key.items() if not _is_repr(as_typed(value))}
+    return {name: value for name, value in key.items() if name in run.request.named or not _is_repr(as_typed(value))}
 
 
 def _is_repr(text: str) -> bool:
     """Return True for a function, graph, module or component as it prints, which dsgd 0.5 has stored for its name."""
     from dsgd.training.settings.registry import PARTS  # it loads networkx and scipy
 
-    is_component = "(" in text and any(text.startswith(f"{kind.__qualname__}(") for kind in PARTS)
+    # A component prints all its fields, unlike the name of `partial(torch.optim.AdamW, weight_decay=0)`.
+    kinds = [kind for kind in PARTS if text.startswith(f"{kind.__qualname__}(")] if "(" in text else []
+    printed = ([field.name for field in fields(kind) if field.repr] if is_dataclass(kind) else [] for kind in kinds)
+    is_component = any(all(f"{name}=" in text for name in names) for names in printed)
     return is_component or bool(REPR.search(text))
 
 
-def _latest_names(values: Sequence[Any], arms: Sequence[str], runs: Sequence[StoredRun]) -> list[Any]:
-    """Return one setting's names after renaming: a later call's name for a value holds for earlier seeds too."""
-    calls = defaultdict(list)
-    for i in sorted(range(len(runs)), key=lambda i: -runs[i].request.order):
+def _latest_names(values: Sequence[Any], arms: Sequence[str], calls: Sequence[int]) -> list[Any]:
+    """Return one setting's names after renaming: a later call's name for a value holds for earlier runs too."""
+    by_call = defaultdict(list)
+    for i in sorted(range(len(calls)), key=lambda i: -calls[i]):
         if values[i] is not None:
-            calls[id(runs[i].request)].append(i)
+            by_call[calls[i]].append(i)
     latest = [*values]
     by_arm: dict[str, Any] = {}
-    for call in calls.values():
+    for call in by_call.values():
         renamed = {values[i]: by_arm[arms[i]] for i in call if arms[i] in by_arm and isinstance(values[i], str)}
         for i in call:
-            latest[i] = renamed.get(values[i], values[i])
+            is_taken = values[i] in renamed.values()
+            latest[i] = renamed.get(values[i], f"{values[i]} (call {calls[i]})" if is_taken else values[i])
             by_arm.setdefault(arms[i], latest[i])
     return [by_arm.get(arm) if name is None else name for name, arm in zip(latest, arms, strict=True)]
 
 
-def _with_recorded(swept: Columns, recorded: Columns, runs: Sequence[StoredRun]) -> tuple[Columns, Columns]:
-    """Return the settings that tell the runs apart, and the numbers that follow from them, such as n or a tuned lr."""
+def _with_recorded(
+    swept: Columns, recorded: Columns, keys: Sequence[Key], runs: Sequence[StoredRun]
+) -> tuple[Columns, Columns]:
+    """Return the settings that tell the runs apart, and the numbers that follow from them, such as n or a tuned lr.
+
+    A recorded setting stays, unless it follows from swept settings and a single call shows that it does.
+    """
     settings, beside = dict(swept), {}
-    calls = [id(run.request) for run in runs]
-    in_calls = [name for name in swept if all(name in run.entry.key for run in runs) or None not in swept[name]]
-    arm = [swept[name] for name in in_calls if name != SEED]
+    calls = _calls(runs)
+    arm = {name: values for name, values in swept.items() if name != SEED}
+    spelled = {name: setting_name(keys, name) for name in arm}
+    arms_by_call = Counter(call for call, *_ in {*zip(calls, *arm.values(), strict=True)})
+    is_one_grid = max(arms_by_call.values()) == count_groups(arm.values())
     for name, values in recorded.items():
-        if name != SEED and values in swept.values():
-            continue
+        deciding = [spelled[one] for one in arm if _decide([arm[one]], values)]
+        follows = name in deciding or (deciding and not _decide([calls], values))
+        follows = follows or (is_one_grid and _decide(arm.values(), values))
         if name in (SEED, "state"):
             settings[name] = values
-        elif _decide(arm, values):
-            if name not in swept and all(number_in(value) is not None for value in values):
-                beside[name] = values
-        # A factory may draw a graph for each seed. What differs only between calls is no such draw.
-        elif _decide([*arm, calls], values) or not _decide(swept.values(), values):
+        elif not follows:
             settings[f"recorded {name}" if name in swept else name] = values
+        elif name not in swept and values not in arm.values() and None not in map(number_in, values):
+            beside[name] = values
     return settings, {name: beside[name] for name in sorted(beside, key=lambda name: name != "n")}
 
 
@@ -174,14 +236,6 @@ def _row(columns: Columns, run: int) -> dict[str, Any]:
     return {name: values[run] for name, values in columns.items()}
 
 
-def _count(columns: Iterable[Sequence[Any]]) -> int:
-    return len({*zip(*columns, strict=True)}) or 1
-
-
 def _decide(columns: Iterable[Sequence[Any]], values: Sequence[Any]) -> bool:
     """Return True if runs that agree in the columns agree in the values too."""
-    return _count([*columns, values]) == _count(columns)
-
-
-def _group_alike(first: Sequence[Any], second: Sequence[Any]) -> bool:
-    return _decide([first], second) and _decide([second], first)
+    return count_groups([*columns, values]) == count_groups(columns)

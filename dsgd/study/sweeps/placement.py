@@ -27,6 +27,7 @@ from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
 from dsgd.study.analysis.keys import Key, labels_of
+from dsgd.study.analysis.names import names_in
 from dsgd.study.run_store import LENGTHS, settings_text
 from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
@@ -105,6 +106,7 @@ def place(
         directory=directory_digest(),
         files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
+        named=request.get("named") or names_in((keys or {}).values()),
     )
     return Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
 

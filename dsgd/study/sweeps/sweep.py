@@ -16,7 +16,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.arms import rate_in, scaled_rates
-from dsgd.study.analysis.names import with_names, with_sizes
+from dsgd.study.analysis.names import with_former_labels, with_names, with_plain_names, with_sizes
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.run_store import SWEEP, read_contents
 from dsgd.study.sweeps import StudyError
@@ -94,7 +94,10 @@ def sweep(
     first: Any = runs
     if is_list := isinstance(runs, Iterable) and not isinstance(runs, Mapping | str):
         first = {Key(run=i): run for i, run in enumerate(first)}
-    named = runs_of(*split_arguments("sweep", first, settings))
+    base, changes = split_arguments("sweep", first, settings)
+    named = runs_of(base, changes)
+    if base is None and isinstance(runs, Mapping):
+        named = with_former_labels(named)
     if Key() in named and not isinstance(runs, Mapping):  # a later call may add seeds
         named = {Key(seed=run.seed): run for run in named.values()}
     job = SweepJob.of(named, keyed=bool(settings) or not is_list, accepts_divergence=accepts_divergence)
@@ -190,7 +193,7 @@ class SweepJob:
         if swept.error:
             raise swept.error
         runs = with_sizes(_with_rates({self.keys[label]: run for label, run in self.runs.items()}))
-        recorded = {key: (swept.folders[str(key)], run) for key, run in runs.items()}
+        recorded = {with_plain_names(key): (swept.folders[str(key)], run) for key, run in runs.items()}
         histories = {key: read_contents(path).rows for key, (path, _) in recorded.items()}
         return Results(histories, recorded, unsupported={self.keys[one]: why for one, why in self.unsupported.items()})
 

@@ -64,7 +64,7 @@ def test_a_refusal_names_the_setting(small):
     with pytest.raises(KnobError, match=r"^batches: "):
         dsgd.equivalence(dsgd.grid(small, batch_size=[2, 4]), batches=[8])
     with pytest.raises(KnobError, match="both print as"):
-        dsgd.equivalence(dsgd.grid(lambda size: small(steps=size()), size=[lambda: 2, lambda: 4]), **QUICK)
+        dsgd.equivalence(dsgd.grid(lambda size: small(steps=int(size)), size=[2, "2"]), **QUICK)
 
 
 @pytest.mark.slow

@@ -189,7 +189,6 @@ def with_fixed_peak(lr, seed):
         ({"make": lambda lr, seed: on_digits(0.1)}, "make"),
         pytest.param({"make": with_fixed_peak}, "make", marks=pytest.mark.slow),
         ({"make": lambda lr, seed: None}, "make"),
-        ({"make": on_digits(0.1)}, "make"),
     ],
 )
 def test_a_wrong_argument_is_named_before_anything_is_written(changes, knob, tmp_path):

@@ -69,6 +69,10 @@ class MissingFile(Problem):
     """A file that is not where the user has named it."""
 
 
+class OtherFormat(InputError):
+    """A later release has written the folder, which may be intact."""
+
+
 def lacks_file(error: BaseException | None) -> bool:
     """Return True if an error, or one that led to it, is about a missing file."""
     if error is None:

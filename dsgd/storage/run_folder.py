@@ -22,7 +22,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.errors import Diverged, InputError
+from dsgd.errors import Diverged, InputError, OtherFormat
 from dsgd.errors import describe_error as describe_error
 from dsgd.quantities import REPLICA_ACCURACIES
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
@@ -290,10 +290,6 @@ def read_summary(path: str | Path) -> dict[str, Any]:
 def read_environment(path: str | Path) -> dict[str, Any]:
     """Return the machine on which a run was trained, as `environment` described it."""
     return json_in(Path(path) / "env.json")
-
-
-class OtherFormat(InputError):
-    """A later release has written the folder, which may be intact."""
 
 
 def check_format(path: str | Path) -> None:

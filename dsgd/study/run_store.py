@@ -17,17 +17,16 @@ from errno import ENOENT
 from pathlib import Path
 from typing import Any, Literal
 
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, OtherFormat
 from dsgd.reports.code_labels import code_labels
 from dsgd.storage.files import json_in, writable
 from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
-from dsgd.storage.locks import is_locked
+from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
     CONFIG,
     SUMMARY,
-    OtherFormat,
     Row,
     check_format,
     has_config,
@@ -112,6 +111,10 @@ class FolderError(ConfigError, FileExistsError):
 
 def refuse_foreign(folder: Path, kind: str) -> None:
     """Raise FolderError unless a folder is writable, and new, empty, or one that a job of this kind may continue."""
+    try:
+        refuse_busy(folder)
+    except OSError as error:
+        raise FolderError(f"out: {error}") from None
     try:
         refuse_occupied(folder)
     except OSError as error:

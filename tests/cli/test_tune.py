@@ -152,8 +152,8 @@ def test_validation_scores_are_not_shown_as_test_scores(dsgd_command, monkeypatc
 def test_a_tuning_from_python_names_its_call(dsgd_command):
     with pytest.warns(UserWarning, match="at an end"):
         dsgd.tune(dsgd.Run, lr=[0.1, 0.2], n=[3], steps=[2], validation=0.1, widen=0, out="out")
-    assert "dsgd.tune(make, out='out')" in dsgd_command("show", "out")[1]
-    assert "dsgd.tune(make, out='out')" in dsgd_command("resume", "out")[2]
+    assert "dsgd.tune(..., out='out')" in dsgd_command("show", "out")[1]
+    assert "dsgd.tune(..., out='out')" in dsgd_command("resume", "out")[2]
 
 
 CODE = """

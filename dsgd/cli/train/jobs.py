@@ -48,13 +48,15 @@ def command_words(subcommand: str, settings: TypedSettings, **options: Any) -> l
 
 
 @contextmanager
-def job_errors(*options: str) -> Iterator[None]:
-    """End the command with a signal's status, or as bad usage if its job is refused. `options` are keys of errors."""
+def job_errors(
+    *options: str, refusals: tuple[type[Exception], ...] = (ValueError, FileNotFoundError)
+) -> Iterator[None]:
+    """Exit with a signal's status, or as bad usage after one of the `refusals`. `options` are errors' keys."""
     with as_options(*options):
         try:
             yield
         except KeyboardInterrupt as error:
             say(*getattr(error, "__notes__", ["interrupted before a run was trained"]))
             raise typer.Exit(status_of(error)) from None
-        except (ValueError, FileExistsError, FileNotFoundError) as error:
+        except (FileExistsError, *refusals) as error:
             raise ConfigError(*problems_of(error)) from error

@@ -57,7 +57,7 @@ from dsgd.study.sweeps.tuning_job import TuningJob
 from dsgd.training.provenance.plugins import named
 
 
-@job_errors()
+@job_errors(refusals=())
 def resume_all(
     folder: Path,
     overrides: Sequence[str],
@@ -115,6 +115,7 @@ class Resume:
     def is_longer(self) -> bool:
         return any(key_of(word) in LENGTHS for word in self.overrides)
 
+    @job_errors()
     def continue_job(self, requests: Sequence[Request], study_file: str | None, as_json: bool) -> Any:
         """Execute the job behind the last request, and return its outcome; None if only its program can."""
         store, last = self.folder / KINDS[self.kind].subfolder, requests[-1] if requests else Request()

@@ -147,7 +147,7 @@ def sweep_command(settings: TypedSettings, out: Path | None, **flags: Any) -> li
     return command_words("run", settings, sweep=not settings.sweep.swept, **flags, out=out)
 
 
-@job_errors()
+@job_errors(refusals=())
 def conduct(
     settings: TypedSettings, flags: dict[str, Any], out: Path | None, storage: str | None, dry_run: bool, as_json: bool
 ) -> None:

@@ -20,7 +20,7 @@ from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
 from dsgd.config import content_of
 from dsgd.config.sweeps import key_of
 from dsgd.config.typed_settings import TypedSettings
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, KnobError
 from dsgd.storage.files import write_atomically
 from dsgd.storage.mirror import storage_option
 from dsgd.storage.run_index import TUNING
@@ -40,7 +40,7 @@ from dsgd.study.sweeps.tuning_job import (
 )
 
 
-@job_errors("validation", "maximize", "minimize", "widen", "search")
+@job_errors("validation", "maximize", "minimize", "widen", "search", refusals=(KnobError,))
 def conduct(
     settings: TypedSettings,
     options: dict[str, Any],

@@ -90,11 +90,11 @@ def execute(
         if out is not None:
             stack.enter_context(_advising(job.kind, folder, kept))
         stack.enter_context(mirrored(folder, execution.storage, job.kind))
-        refuse_busy(folder)
         is_shared = KINDS[job.kind].shared
         # A program may keep files of its own beside a sweep.
         if not execution.resumed_by and (execution.is_command or not is_shared):
             refuse_foreign(folder, job.kind)
+        refuse_busy(folder)
         with nullcontext() if is_shared else locked(folder), reusing_workers():
             outcome = job.conduct(Trainer(kept, recorded))
         if report:

@@ -10,6 +10,7 @@ import hashlib
 import io
 import re
 import unicodedata
+from base64 import b64encode
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from html import escape
@@ -107,12 +108,13 @@ class Figure:
         return None
 
     def _repr_html_(self) -> str:
-        """Return the drawing in the notebook's text colour, with its caption."""
+        """Return the drawing and its caption. Jupyter removes inline SVG from a notebook that is not trusted."""
         try:
-            svg = check_inert(self.svg)
+            data = b64encode(standalone(self).encode()).decode()
         except InputError as error:
             return display.element("p", str(error))
-        return f'<div style="max-width: 48em">{svg}<p>{display.element("small", self.caption)}</p></div>'
+        image = f'<img alt="{escape(self.title)}" src="data:image/svg+xml;base64,{data}">'
+        return f'<div style="max-width: 48em">{image}<p>{display.element("small", self.caption)}</p></div>'
 
 
 class Titled(Protocol):

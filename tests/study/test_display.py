@@ -191,6 +191,7 @@ def test_an_equivalence_displays_and_leads_on_in_python(found):
     assert len(repr(found.arms[32])) < 2500
     assert type(found.figure) is figures.Figure
     assert len(repr(found.figure)) < 120
+    assert found._repr_html_().count("<img ") == 3
     assert found.figure._repr_svg_().startswith("<svg")
     assert not re.search(r"--[a-z]", repr(found) + found._repr_html_())
     assert "next:   dsgd landscape" in found_module.in_text(found.summary())

@@ -211,7 +211,10 @@ class Found:
         """Return answer, figures and tables for notebooks."""
         summary = self._python_summary()
         parts = [f"<p>{element('b', summary['answer'])}</p>", element("p", self.setting)]
-        parts += [figure._repr_html_() for figure in self._figures.values()]
+        first, *others = self._figures.values()
+        parts.append(first._repr_html_())
+        for figure in others:  # Jupyter puts a long output into a small box
+            parts.append(f"<details>{element('summary', figure.title)}{figure._repr_html_()}</details>")
         parts += [replace(table, notes=())._html() for table in overviews_of([*self.arms.values()])]
         if not self.assumptions:
             parts.append(element("p", BREAKS_NONE))

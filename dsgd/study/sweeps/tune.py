@@ -52,6 +52,7 @@ class Tuned(Mapping[Key, Run]):
     """
 
     _setting = "lr"  # for the pickles of dsgd 0.3
+    _out = "runs/tuned"  # the folder that it suggests for the final runs
 
     def __init__(
         self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int, setting: str = "lr"
@@ -99,7 +100,7 @@ class Tuned(Mapping[Key, Run]):
             )
         heads = [*next(iter(self.choices)).keys(), f"best {self._setting}", *(f"{value:g}" for value in values)]
         seed = 1 + max(run.seed for run in self.values())
-        calls = [f'dsgd.sweep(tuned, seed=range({seed}, {seed + 3}), out="runs/tuned")', "tuned.to_dataframe()"]
+        calls = [f"dsgd.sweep(tuned, seed=range({seed}, {seed + 3}), out={self._out!r})", "tuned.to_dataframe()"]
         title = f"{self.column.replace('test_', 'validation_', 1)} by {self._setting}"
         return plain_table(heads, rows)._html(title, calls)
 
@@ -211,7 +212,9 @@ def tune(
     best = {key: one | {search: choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
     # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
     runs = {key.shown_as(Key(**one)): make(**one) for key, one in best.items()}
-    return Tuned(runs, choices, criterion.name, criterion.sign, search)
+    tuned = Tuned(runs, choices, criterion.name, criterion.sign, search)
+    tuned._out = str(out or tuned._out)
+    return tuned
 
 
 def _settings_grid(first: Any, settings: Mapping[str, Any]) -> SettingsGrid:

@@ -13,9 +13,9 @@ MOST_BYTES = 300_000
 
 
 def printed(notebook):
-    """What the cells print, in their order."""
+    """What the cells print or display, in their order."""
     cells = [cell for cell in notebook.cells if cell.cell_type == "code"]
-    return ["".join(one.get("text", "") for one in cell.outputs) for cell in cells]
+    return ["".join(one.get("text") or one.data["text/plain"] for one in cell.outputs) for cell in cells]
 
 
 def figures(notebook):
@@ -27,18 +27,19 @@ def test_it_is_kept_with_what_it_prints_and_is_small():
     notebook = nbformat.read(PAGE, as_version=4)
     nbformat.validate(notebook)
     assert PAGE.stat().st_size < MOST_BYTES
-    assert figures(notebook) >= 3
+    assert figures(notebook) == 1
+    code = [line for cell in notebook.cells if cell.cell_type == "code" for line in cell.source.splitlines()]
+    assert len([*filter(None, code)]) <= 30
+    assert {one.output_type for cell in notebook.cells for one in cell.get("outputs", [])} == {"execute_result"}
     assert [cell.execution_count for cell in notebook.cells if cell.cell_type == "code"] == [
         *range(1, len(printed(notebook)) + 1)
     ]
-    assert not any(
-        "/" in "".join(one.get("traceback", "")) for cell in notebook.cells for one in cell.get("outputs", [])
-    )
 
 
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_it_runs_and_prints_what_it_shows(tmp_path, monkeypatch):
+    pytest.importorskip("pandas")
     for name in ("IPYTHONDIR", "JUPYTER_CONFIG_DIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name))
     kept, again = (nbformat.read(PAGE, as_version=4) for _ in range(2))
@@ -46,5 +47,6 @@ def test_it_runs_and_prints_what_it_shows(tmp_path, monkeypatch):
         cell.pop("outputs", None) if cell.cell_type != "code" else cell.update(outputs=[], execution_count=None)
     NotebookClient(again, timeout=600, startup_timeout=600, resources={"metadata": {"path": str(tmp_path)}}).execute()
     assert figures(again) == figures(kept)
+    assert (tmp_path / "graphs.pdf").read_bytes().startswith(b"%PDF")
     for promised, found in zip(printed(kept), printed(again), strict=True):
         assert NEWCOMER.differences(promised, found) == []

@@ -52,11 +52,12 @@ def job_errors(
     *options: str, refusals: tuple[type[Exception], ...] = (ValueError, FileNotFoundError)
 ) -> Iterator[None]:
     """Exit with a signal's status, or as bad usage after one of the `refusals`. `options` are errors' keys."""
+    refusals = (FileExistsError, *refusals)
     with as_options(*options):
         try:
             yield
         except KeyboardInterrupt as error:
             say(*getattr(error, "__notes__", ["interrupted before a run was trained"]))
             raise typer.Exit(status_of(error)) from None
-        except (FileExistsError, *refusals) as error:
+        except refusals as error:
             raise ConfigError(*problems_of(error)) from error

@@ -37,7 +37,7 @@ class _Each(tuple[str, ...]):
     """The default of `by`: no names for a function, as released, and otherwise all swept settings except seeds."""
 
 
-EACH = _Each()
+EACH: Any = _Each()
 
 
 class Tuned(Mapping[Key, Run]):

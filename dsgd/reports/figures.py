@@ -113,7 +113,7 @@ class Figure:
             data = b64encode(standalone(self).encode()).decode()
         except InputError as error:
             return display.element("p", str(error))
-        image = f'<img alt="{escape(self.title)}" src="data:image/svg+xml;base64,{data}">'
+        image = f'<img alt="{escape(self.title)}" src="data:image/svg+xml;base64,{data}"/>'
         return f'<div style="max-width: 48em">{image}<p>{display.element("small", self.caption)}</p></div>'
 
 

@@ -12,6 +12,8 @@ from dsgd.errors import one_line
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+Cell = str | float | int | list[float] | None
+
 LEAST_DECIMALS, MOST_DECIMALS, MOST_DIGITS = 2, 6, 4
 HUGE = 1e12  # such as the loss of a run that is about to diverge
 RAISED = str.maketrans("-0123456789", "⁻⁰¹²³⁴⁵⁶⁷⁸⁹")
@@ -95,3 +97,14 @@ def fixed(value: float, shown: int) -> str:
 def _magnitude(value: float) -> int:
     """Return the power of ten of a number's first digit; 0 for 0."""
     return math.floor(math.log10(value)) if value else 0
+
+
+def number(value: Cell) -> str:
+    """Format a cell: four significant digits, integers in full, a dash for a missing value."""
+    if isinstance(value, list):
+        return f"[{', '.join(map(number, value))}]"
+    if value is None or value != value:
+        return "–"
+    if isinstance(value, bool | str):
+        return str(value)
+    return (str(value) if isinstance(value, int) else f"{value:.4g}").replace("-", "−")

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.column_blocks import Block, blocks
 from dsgd.reports.figures import check_inert
+from dsgd.reports.formatting import Cell as Cell
+from dsgd.reports.formatting import number as number
 from dsgd.reports.formatting import symbols, written
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
     from dsgd.reports.figures import Figure, Frames
     from dsgd.reports.paper_table import PaperTable
 
-Cell = str | float | int | list[float] | None
 
 TEMPLATES = Path(__file__).parent / "templates"
 NUMERAL = re.compile(r"-?\d+(\.\d+)?(e-?\d+)?")
@@ -108,17 +109,6 @@ def column_blocks(table: Table, wide: bool = False, bold: Collection[tuple[int, 
 def frames(found: Frames) -> str:
     """Return the data with which a page's script steps through a figure."""
     return json.dumps(asdict(found))
-
-
-def number(value: Cell) -> str:
-    """Format a cell: four significant digits, integers in full, a dash for a missing value."""
-    if isinstance(value, list):
-        return f"[{', '.join(map(number, value))}]"
-    if value is None or value != value:
-        return "–"
-    if isinstance(value, bool | str):
-        return str(value)
-    return (str(value) if isinstance(value, int) else f"{value:.4g}").replace("-", "−")
 
 
 def exact(value: Cell) -> str | None:

@@ -9,10 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
+from dsgd.reports.csv_cells import csv_text
 from dsgd.reports.display import MOST_ROWS, element, next_html, next_lines
-from dsgd.reports.export import csv_text
-from dsgd.reports.formatting import plain, without_controls
-from dsgd.reports.pages import Cell, number
+from dsgd.reports.formatting import Cell, number, plain, without_controls
 from dsgd.reports.paper import check_ending
 from dsgd.storage.files import write_atomically
 

@@ -19,6 +19,7 @@ from dsgd.cli.options import (
     overrides_of,
     read_settings,
 )
+from dsgd.cli.output import say
 from dsgd.cli.plugins import known_parts, warn_of_changes
 
 
@@ -76,7 +77,7 @@ def run(
     """
     from dsgd.cli.train import dry_run as dry_runs
     from dsgd.cli.train import sweep
-    from dsgd.cli.train.run import train
+    from dsgd.cli.train.run import on_all_gpus, train
     from dsgd.study.run_store import is_sweep
 
     settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
@@ -90,5 +91,7 @@ def run(
     warn_of_changes(settings.content)
     if dry_run:
         dry_runs.show_run(config, as_json)
+        if on_all_gpus(config) is not config:
+            say("configuration and estimate are those of backend=local")
     else:
         train(config, out, as_json, track or (), storage)

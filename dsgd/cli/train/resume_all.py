@@ -44,6 +44,7 @@ from dsgd.study.run_store import (
     LENGTHS,
     RESULTS,
     StoredRun,
+    holds_runs,
     is_tuning_run,
     job_kind,
     read_requests,
@@ -71,7 +72,7 @@ def resume_all(
     With `only`, the name of a run's folder in a sweep, the other runs stay as they are. `study` is the file of the
     user's own study.
     """
-    began, kind = time.perf_counter(), job_kind(folder) or "tuning"
+    began, kind = time.perf_counter(), job_kind(folder) or ("sweep" if holds_runs(folder) else "tuning")
     changeable = [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (kind == "sweep" or key not in LENGTHS)]
     refuse_other_settings(overrides, changeable)
     refuse_busy(folder)

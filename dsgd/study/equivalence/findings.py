@@ -8,7 +8,8 @@ from dataclasses import dataclass, field, replace
 from statistics import fmean
 from typing import Any, Literal
 
-from dsgd.reports.paper_table import PaperTable, plain_table
+from dsgd.reports.pages import Table
+from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval, log_slope, mean_over_seeds
 from dsgd.study.analysis.histories import mean
 from dsgd.study.equivalence.plan import ANTITHETIC, CENTRALIZED, Total, halfway
@@ -94,6 +95,7 @@ class Arm:
     limited_by_test_set: bool = False
     labels: dict[str, str] = field(default_factory=LABELS.copy, repr=False)
     diverged_twins: tuple[str, ...] = ()
+    _main_table: Table | None = field(default=None, compare=False, repr=False)  # for the display
 
     @property
     def seeds(self) -> int:
@@ -108,10 +110,8 @@ class Arm:
 
     def _overview(self) -> PaperTable:
         """Return the two verdicts and the main numbers."""
-        from dsgd.study.equivalence.tables import brackets_of, table_of
-
-        table, main = table_of([self])
-        return plain_table(table.columns, [*table.rows[:2], *main], [brackets_of([self])])
+        verdicts = [["test result", self.generalisation], ["sharpness", self.flatness]]
+        return (self._main_table or Table("", ["", f"total batch {self.batch}"], verdicts))._displayed()
 
 
 def arm_of(

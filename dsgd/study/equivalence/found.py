@@ -121,7 +121,7 @@ class Found:
             }
         )
         for arm in found["arms"]:
-            del arm["labels"]  # the table has them
+            del arm["labels"], arm["_main_table"]  # the table has them
         return found
 
     def to_dataframe(self) -> pd.DataFrame:

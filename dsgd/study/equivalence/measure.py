@@ -34,7 +34,7 @@ from dsgd.study.equivalence.found import COMPARISON, CURVES, FIGURE, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
 from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
-from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of
+from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of, with_main_table
 from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_divergence, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
@@ -367,7 +367,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
             power = {"power": power_of(histories), "compared_ratio_change": ratio_change(own[0], own[-1])}
         for arm in own:
             swept = key.extended("batch", arm.batch) if power else key
-            arms[swept if key.settings else arm.batch] = replace(arm, values=arm.values | power)
+            arms[swept if key.settings else arm.batch] = with_main_table(replace(arm, values=arm.values | power))
         finished = [history for by_seed in histories.values() for history in by_seed.values()]
         kinks = next((row["explained_kinks"] for rows in finished for row in rows if row.get("explained_kinks")), "")
         notes = [("", note) for note in dict.fromkeys(notes_of(plan, own, finished))]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
 from textwrap import wrap
@@ -409,3 +410,9 @@ def _caption(arms: Sequence[Arm]) -> str:
 def _entry(text: str) -> Entry:
     """Return a cell with true minus signs, which LaTeX would otherwise set as hyphens."""
     return Entry(re.sub(r"(?<!\w)-(?=\d)", "−", text))
+
+
+def with_main_table(arm: Arm) -> Arm:
+    """Return an arm that displays its two verdicts and its main numbers."""
+    table, main = table_of([arm])
+    return replace(arm, _main_table=Table("", table.columns, [*table.rows[:2], *main], brackets_of([arm])))

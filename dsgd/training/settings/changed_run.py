@@ -11,6 +11,7 @@ from typing import Any
 
 from dsgd.data import PARTITIONS, Iid
 from dsgd.data.adapters.custom import Own
+from dsgd.data.representatives import source_of
 from dsgd.errors import KnobError
 from dsgd.metrics.module_function import ModuleFunction
 from dsgd.training.recipe.learning_rates import (
@@ -162,7 +163,7 @@ def _change_data(old: Any, changes: dict[str, Any]) -> Any:
     # Data that are made of others, as by label noise, are made of the run's.
     is_derived = isinstance(name, str) and name in TASKS and "source" in signature(TASKS[name]).parameters
     if is_derived and not isinstance(old, str):
-        source = getattr(old, "source", None)
+        source = source_of(old)
         source = source if hasattr(source, "load") else old
         changes = changes | {"source": change_part(source, changes.get("source", {}), "task.source")}
     data = change_part(old, changes, "task")

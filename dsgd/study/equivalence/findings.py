@@ -13,6 +13,7 @@ from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval, log_slope, mean_over_seeds
 from dsgd.study.analysis.histories import mean
 from dsgd.study.equivalence.plan import ANTITHETIC, CENTRALIZED, Total, halfway
+from dsgd.training.engine.result import INTERNAL
 
 Row = Mapping[str, Any]
 History = Sequence[Row]
@@ -95,7 +96,7 @@ class Arm:
     limited_by_test_set: bool = False
     labels: dict[str, str] = field(default_factory=LABELS.copy, repr=False)
     diverged_twins: tuple[str, ...] = ()
-    _main_table: Table | None = field(default=None, compare=False, repr=False)  # for the display
+    _main_table: Table | None = field(default=None, compare=False, repr=False, metadata=INTERNAL)
 
     @property
     def seeds(self) -> int:

@@ -39,7 +39,7 @@ class Name(str):
     former: Any = None
 
 
-def named(values: Mapping[str, Value] | None = None, /, **more: Value) -> Named[Value]:
+def named(values: Mapping[str, Any] | None = None, /, **more: Any) -> Named[Any]:
     """Return a list of values to sweep, with their names for keys, tables and legends.
 
     A name is no part of a run, so renaming a value trains nothing.
@@ -54,7 +54,7 @@ def named(values: Mapping[str, Value] | None = None, /, **more: Value) -> Named[
     """
     if not isinstance(values, Mapping | None):
         raise KnobError("named", f"got a {type(values).__name__}; expected values by their names: named(caves=graph)")
-    names: dict[str, Value] = {}
+    names: dict[str, Any] = {}
     for name, value in [*(values or {}).items(), *more.items()]:
         is_text = isinstance(name, str) and name.strip() and name.isprintable()
         if not is_text or name in names:

@@ -114,7 +114,7 @@ def refuse_foreign(folder: Path, kind: str) -> None:
     try:
         refuse_busy(folder)
     except OSError as error:
-        raise FolderError(f"out: {error}") from None
+        raise FolderError(str(error)) from None
     try:
         refuse_occupied(folder)
     except OSError as error:

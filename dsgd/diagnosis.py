@@ -94,7 +94,7 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     excess = _excess_loss(rows, first) if config.get("local_steps", 1) == 1 else ""
     if can_oscillate and (evidence := _runaway(rows, loss) or excess):
         if algorithm == "consensus":  # if the loss rose, the learning rate may be too high for either order
-            remedy = remedy.replace("try", f"try algorithm='adapt_then_combine'{' and' if rose else ', or'}")
+            remedy = remedy.replace("try", f"try algorithm=adapt_then_combine{' and' if rose else ', or'}")
         found.append(Symptom(OSCILLATES, evidence, remedy))
 
     evidence = f"{column} went from {first:.4g} to {last:.4g} in {step} step{'s' * (step != 1)}"

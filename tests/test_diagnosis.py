@@ -18,7 +18,7 @@ from dsgd.storage.run_record import read_record
 from dsgd.training.modifiers.aggregation import check_aggregation
 from tests.helpers.node_loops import example
 
-LOSS, REMEDY = "train_loss_mean_model", "algorithm='adapt_then_combine'"
+LOSS, REMEDY = "train_loss_mean_model", "algorithm=adapt_then_combine"
 VALLEY = {LOSS: 0.5, "train_loss_replicas_mean": 0.8, "trace_xi": 0.6, "lr": 0.3}
 
 

@@ -20,14 +20,15 @@ def printed(notebook):
 
 def figures(notebook):
     cells = [cell for cell in notebook.cells if cell.cell_type == "code"]
-    return sum("image/png" in one.get("data", {}) for cell in cells for one in cell.outputs)
+    shown = [one.get("data", {}) for cell in cells for one in cell.outputs]
+    return sum(("image/png" in data) + data.get("text/html", "").count("<img ") for data in shown)
 
 
 def test_it_is_kept_with_what_it_prints_and_is_small():
     notebook = nbformat.read(PAGE, as_version=4)
     nbformat.validate(notebook)
     assert PAGE.stat().st_size < MOST_BYTES
-    assert figures(notebook) == 1
+    assert figures(notebook) >= 3
     code = [line for cell in notebook.cells if cell.cell_type == "code" for line in cell.source.splitlines()]
     assert len([*filter(None, code)]) <= 30
     assert {one.output_type for cell in notebook.cells for one in cell.get("outputs", [])} == {"execute_result"}

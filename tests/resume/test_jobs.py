@@ -64,11 +64,15 @@ def test_a_job_resumes_to_the_uninterrupted_result(dsgd_command, monkeypatch, ki
             status, out, err = dsgd_command(*COMMANDS[kind], "--out", "cut")
             assert (status, out) == (130 if end == "ctrl-c" else 1, ""), err
             assert "run 0/" in err
+            advised = shlex.split(err.splitlines()[-1].rpartition(" dsgd ")[2])
+            assert {"cut", *(word for word in COMMANDS[kind] if not word.startswith("--"))} <= {*advised}
             assert f"{'to continue:' if end == 'ctrl-c' else 'then'} dsgd {COMMANDS[kind][0]} " in err.splitlines()[-1]
         else:
             with pytest.raises(KeyboardInterrupt if end == "ctrl-c" else OSError) as raised:
                 CALLS[kind]("cut")
             assert "out='cut'" in raised.value.__notes__[-1]
+    if (kind, caller) == ("sweep", "command"):
+        assert json.loads(Path("cut/sweep.json").read_text())["finished"] is False
     shown = json.loads(dsgd_command("show", "cut", "--json")[1])
     assert (shown["kind"], shown["status"], len(shown["next"])) == (kind, "unfinished", 1)
 

@@ -44,6 +44,20 @@ def test_a_second_call_trains_nothing_and_says_the_same(run_study):
     assert {**first, "seconds": 0, "trained": 0} == {**second, "seconds": 0}
 
 
+def test_an_interrupted_study_continues_without_repeating(run_study, tmp_path):
+    interrupted = Trainer({1: KeyboardInterrupt()})
+    with pytest.raises(KeyboardInterrupt):
+        run_study(train=interrupted)
+    assert [run.seed for run in interrupted.trained] == [0, 1]
+    assert not (tmp_path / "out" / "summary.json").exists()
+
+    continued = Trainer()
+    summary = run_study(train=continued)
+    assert [run.seed for run in continued.trained] == [1, 2]
+    assert summary["trained"] == 2
+    assert summary == {**run_study(), "seconds": summary["seconds"], "trained": 2}
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["summary.json", "metrics.jsonl"])
 def test_a_damaged_run_is_trained_again(run_study, tmp_path, damage):

@@ -35,7 +35,7 @@ Simulation.advance = held
 """
 RAY = ["backend=ray", f"backend.timeout={DEADLINE}", f"backend.wait={DEADLINE}"]
 CASES = [
-    pytest.param([], id="the driver", marks=pytest.mark.thorough),
+    pytest.param([], id="the driver", marks=pytest.mark.slow),
     pytest.param([*RAY, "backend.actors=2"], id="an actor", marks=[pytest.mark.cluster, pytest.mark.thorough]),
     pytest.param(RAY, id="a task", marks=pytest.mark.cluster),
 ]

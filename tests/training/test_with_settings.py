@@ -214,12 +214,13 @@ def test_a_released_spelling_keeps_its_result_and_names_the_lost_value(old, name
         assert dsgd.load_config(run.describe(), [f"{name}={value}"]) == expected
 
 
-def test_no_warning_without_a_lost_value():
+def test_no_warning_without_a_lost_value(recwarn):
     run = Run(SKEWED, n=9, lr=0.5)
     replace(Run(), topology="torus", task="digits", learning_rate="cosine")
     replace(run, topology="torus", n=16, task=Task(), learning_rate=Cosine())
     replace(run, topology=G, learning_rate=0.1)
     dsgd.load_config(run.describe(), ["topology=torus", "n=16", "task.partition=iid", "learning_rate.name=cosine"])
+    assert [str(one.message) for one in recwarn if one.category is UserWarning] == []
 
 
 @pytest.mark.parametrize("change", [{"lr": 0.3}, {"n": 32}])

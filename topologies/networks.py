@@ -36,7 +36,7 @@ from topologies.formats.named_edges import shown
 from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS, edge_rows, matrix_cells, table_cells
 from topologies.formats.tables import check_thousands
 from topologies.link_values import link_values, unmeasured_links, warn_of_zeros
-from topologies.node_names import BY_NAME, Matcher, indices, names_of
+from topologies.node_names import BY_NAME, Matcher, differences, indices, names_of, overlap, reordering
 from topologies.randomness import generator
 from topologies.schedules import Schedule
 from topologies.units import RATE, TIME, UNLIMITED, Quantity
@@ -44,6 +44,7 @@ from topologies.units import RATE, TIME, UNLIMITED, Quantity
 Value = str | float
 ByNode = Value | tuple[Value, ...]
 ByLink = Value | tuple[tuple[Value, ...], ...]
+Reading = tuple[Speeds, list[str], *tuple[str, ...]]  # the numbers, a note on each file, and the name of each node
 
 BY_NODE = {"step_time": TIME, "bandwidth": RATE, "upload": RATE, "download": RATE}
 BY_LINK = {"latency": TIME, "link_bandwidth": RATE}
@@ -87,6 +88,7 @@ class Custom:
 
     rates = (np.inf, np.inf)  # of upload and download in bytes a second, where no parameter gives them
     _graph = cast("Schedule | None", None)
+    _clients = cast("tuple[str, ...]", ())
 
     step_time: ByNode | None = None
     latency: ByLink = "0 s"
@@ -157,19 +159,24 @@ class Custom:
         """Return True if the numbers depend on the graph's node names or edge attributes."""
         return bool(self.files()) or EDGES in (self.latency, self.link_bandwidth)
 
-    def on(self, graph: Schedule) -> Self:
-        """Return an equal network that matches its files with this graph's nodes. A run calls this itself."""
+    def on(self, graph: Schedule, clients: Sequence[str] | None = None) -> Self:
+        """Return an equal network that matches its files with this graph's nodes. A run calls this itself.
+
+        `clients` names the client on each node. By default the network keeps those that it has.
+        """
         if not self.reads_nodes:
             return self
         bound = copy(self)
         vars(bound).update(_graph=graph, _read_for=self._read_for)
+        if clients is not None:
+            vars(bound)["_clients"] = tuple(clients)
         return bound
 
     def summary(self, graph: Schedule | None = None) -> str:
         """Return one line on the files that were read, and on speeds in the graph that were not; empty without any."""
         if (graph := graph or self._graph) is None:
             return ""
-        speeds, [*notes] = self.on(graph)._reading(graph.n)
+        speeds, [*notes], *_ = self.on(graph)._reading(graph.n)
         with suppress(InputError):
             heads = edge_rows(graph)[0][0]
             for knob, (_, usual) in COLUMNS.items():
@@ -186,12 +193,16 @@ class Custom:
         return replace(equal, step_time=step_time, seed=seed, collective=self.collective, latency_spread=jitter)
 
     @cached_property
-    def _read_for(self) -> dict[object, tuple[Speeds, list[str]]]:
+    def _read_for(self) -> dict[object, Reading]:
         """Return the readings so far. They go with the network to other machines, which need not have its files."""
         return {}
 
-    def _reading(self, n: int) -> tuple[Speeds, list[str]]:
-        """Return the numbers without stragglers, and a note on each file."""
+    def _node_names(self, n: int) -> tuple[str, ...]:
+        """Return each node's name in the network's files; empty if they have none."""
+        return self._reading(n)[2:] if self.files() else ()
+
+    def _reading(self, n: int) -> Reading:
+        """Return the numbers without stragglers, a note on each file, and the nodes' names."""
         graph = self._graph if self._graph and self._graph.n == n else None
         if len(names := tuple(map(str, self.names)) or names_of(graph)) not in (0, n):
             raise KnobError("names", f"got a list of {len(names)}; expected one name for each of the {n} nodes")
@@ -199,11 +210,23 @@ class Custom:
         for knob in BY_LINK:
             with about(knob):
                 edges = repr(edge_rows(graph)) if getattr(self, knob) == EDGES else edges
-        if (key := (n, names, edges)) not in self._read_for:
+        clients = self._clients if graph else ()
+        if (key := (n, names, edges, *clients)) not in self._read_for:
             notes: list[str] = []
-            nodes = Matcher(n, names, bool(self.names), self.legacy is True)
-            self._read_for[key] = self._equal_speeds(nodes, notes), notes
+            nodes = self._matcher(n, names, clients)
+            self._read_for[key] = self._equal_speeds(nodes, notes), notes, *(nodes.names or nodes.aliases)
         return self._read_for[key]
+
+    def _matcher(self, n: int, names: Sequence[str], clients: Sequence[str]) -> Matcher:
+        """Create the matcher of the files. A selection by `names` that lists the clients follows their order."""
+        selects = bool(self.names)
+        if selects and overlap(names, clients) and not all(map(str.isdecimal, names)):
+            if not (order := reordering(clients, names)):
+                found = differences(clients, "the data", names, "network.names")
+                warn(f"network.names are not the clients' ({found}), so they are taken in their own order")
+            elif order != sorted(order):
+                names, selects = [names[place] for place in order], False
+        return Matcher(n, names, selects, self.legacy is True, clients)
 
     def _equal_speeds(self, nodes: Matcher, notes: list[str]) -> Speeds:
         n, table = nodes.n, dict[str, np.ndarray]()

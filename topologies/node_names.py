@@ -1,4 +1,4 @@
-"""Match the nodes that a file lists with those of a graph."""
+"""Match the nodes that a file or a data set lists with those of a graph."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from topologies.formats.named_edges import PADDED, are_numbered, shown
 from topologies.schedules import Schedule, gossips, topology_of
 
 BY_NAME, BY_INDEX, IN_ORDER = "by name", "by index", "in the file's order"
+LISTED = 6  # names in a message
 
 
 def names_of(schedule: Schedule | None) -> tuple[str, ...]:
@@ -63,6 +64,40 @@ def overlap(names: Sequence[str], others: Sequence[str]) -> int:
     return len({*map(_normalized, names)} & {*map(_normalized, others)})
 
 
+def covers(known: Sequence[str], wanted: Sequence[str]) -> bool:
+    """Return True if some names are wanted, and each has its own entry among the known ones."""
+    found = max(len({*known} & {*wanted}), overlap(known, wanted))
+    return 0 < len(wanted) == found
+
+
+def reordering(wanted: Sequence[str], known: Sequence[str]) -> list[int]:
+    """Return the position of each wanted name among the known ones; empty unless both are the same set."""
+    if len(wanted) != len(known) or not covers(known, wanted):
+        return []
+    return positions(wanted, known, "the list")
+
+
+def differences(names: Sequence[str], source: str, others: Sequence[str], other_source: str) -> str:
+    """List the names that only one of two sources has."""
+    phrases = []
+    for own, where, rest in ((names, source, others), (others, other_source, names)):
+        shared = {*map(_normalized, rest)}
+        if alone := [repr(shown(name)) for name in own if _normalized(name) not in shared]:
+            phrases.append(f"only in {where}: {listed(alone)}")
+    return "; ".join(phrases) or "some are spelled alike"
+
+
+def listed(names: Sequence[str]) -> str:
+    """Join the first names for a message."""
+    more = f" and {len(names) - LISTED} more" if len(names) > LISTED else ""
+    return ", ".join(names[:LISTED]) + more
+
+
+def label(names: Sequence[str], node: int) -> str:
+    """Return a node's index for a message, with its name if it has one, as in "2 (Tokyo)"."""
+    return f"{node} ({shown(names[node])})" if node < len(names) else str(node)
+
+
 def _normalized(name: str) -> str:
     number = PADDED.fullmatch(name)
     return number[1] if number else " ".join(unicodedata.normalize("NFC", name).casefold().split())
@@ -76,9 +111,13 @@ class Matcher:
         names: The name of each node, or none.
         selects: The names are the user's selection, so numbers among them also select from a file without names.
         legacy: Ignore the names around a matrix, as dsgd 0.3 did.
+        clients: The name of the client on each node, or none. A file that lists them all is matched to them.
     """
 
-    def __init__(self, n: int, names: Sequence[str], selects: bool = False, legacy: bool = False) -> None:
+    def __init__(
+        self, n: int, names: Sequence[str], selects: bool = False, legacy: bool = False, clients: Sequence[str] = ()
+    ) -> None:
+        self.clients = () if legacy or selects else clients
         self.n, self.names, self.selects, self.legacy = n, () if legacy else names, selects, legacy
         self.aliases: Sequence[str] = ()  # the nodes' names in an earlier file, where the graph has others or none
 
@@ -93,12 +132,16 @@ class Matcher:
         if labels and len({*plain}) == size and are_indices(plain, self.names, self.n, file):
             index = {label: place for place, label in enumerate(plain)}
             return [index.get(node, -1) for node in indices(self.n)], BY_INDEX
+        if self.lists_clients(labels):
+            self.aliases = self.aliases or self.clients
+            return positions(self.clients, labels, "the file"), BY_NAME
         names = max(self.names or self.aliases, self.aliases, key=lambda known: overlap(known, labels))
         # If one side only numbers its nodes, and in another way than the other, there are no names to compare.
         if overlap(names, labels) or not (are_numbered(names) or are_numbered(labels)):
             return positions(names, labels, "the file"), BY_NAME
         if size != self.n:
             return None
+        self.warn_of_other_clients(file, labels)
         if names and (labels or not (self.selects or all(map(str.isdecimal, names)))):
             got, order = "other" if labels else "no", shown(", ".join(names))
             warn(f"{file} names {got} nodes, so its rows are read as those of {order}; add the names if they are not")
@@ -106,3 +149,13 @@ class Matcher:
             return sorted(range(size), key=lambda place: int(plain[place])), "in the order of their numbers"
         self.aliases = self.aliases or labels
         return range(size), IN_ORDER
+
+    def lists_clients(self, labels: Sequence[str]) -> bool:
+        """Return True if a file has the names of all clients, and not those of the graph."""
+        return covers(labels, self.clients) and not covers(labels, self.names)
+
+    def warn_of_other_clients(self, file: str, labels: Sequence[str]) -> None:
+        """Warn that a file's names are not matched to the clients, if both have names."""
+        if self.clients and not all(map(str.isdecimal, labels)):
+            found = differences(self.clients, "the data", labels, "the file")
+            warn(f"{file}: the names are not the clients' ({found}), so its nodes are taken in their own order")

@@ -24,11 +24,13 @@ class Columns(Mapping[str, Array]):
         rows: The row of each example in `source`.
         originals: For "x" and "y", if they were rounded to float32: the name, the original, and each example's row in
             it. They are no columns, but follow the examples into every subset as columns do.
+        owner_names: The name of each owner of the examples, if they have names. They follow the examples too.
     """
 
     source: Mapping[str, Array] = field(default_factory=dict)
     rows: Array = field(default_factory=lambda: np.zeros(0, np.int64))
     originals: tuple[tuple[str, Original, Array], ...] = field(default=(), repr=False)
+    owner_names: tuple[str, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
@@ -46,8 +48,10 @@ class Columns(Mapping[str, Array]):
         """Return the columns of some of the `examples`; none if these are no longer the examples of the columns."""
         originals = tuple((name, one, rows[chosen]) for name, one, rows in self.originals if len(rows) == examples)
         if len(self.rows) == examples:
-            return Columns(self.source, self.rows[chosen], originals)
-        return Columns(originals=originals) if originals else NO_COLUMNS
+            return Columns(self.source, self.rows[chosen], originals, self.owner_names)
+        if originals or self.owner_names:
+            return Columns(originals=originals, owner_names=self.owner_names)
+        return NO_COLUMNS
 
 
 NO_COLUMNS = Columns()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 import warnings
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from inspect import get_annotations
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -189,8 +190,8 @@ class ByLabel:
 class ByColumn:
     """Natural non-IID shards: all examples with one value of a column, such as an author's, go to one replica.
 
-    With as many values as replicas, replica j has the j-th in sorted order. More values are dealt out in a random
-    order, each to the replica with the fewest examples so far.
+    With as many values as replicas, each goes to the node of its name, or else in sorted order. More values are dealt
+    out in a random order, each to the replica with the fewest examples so far.
 
     - `by`: the column
     """
@@ -219,7 +220,7 @@ class IndexLists:
 
     In a table the numbers are those of the file's rows, from 0 below the names.
 
-    - `file`: a JSON file with a list of lists, or with lists by name in the replicas' order
+    - `file`: a JSON file with a list of lists, or with a list for each client's name
     """
 
     file: str
@@ -228,14 +229,20 @@ class IndexLists:
         """Return the file, which a run's folder keeps."""
         return (Path(self.file),)
 
-    def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
-        """Return the file's n lists. Raise ValueError for another number, or for an entry that is no example."""
+    def _named_lists(self) -> tuple[tuple[str, ...], Any]:
+        """Return the names in the file, if it has any, and its unchecked lists."""
         if not Path(self.file).is_file():
             raise bad_value("file", self.file, "a JSON file that exists")
         lists = read_json(Path(self.file))
-        if isinstance(lists, dict):
-            numbered = all(name.isdecimal() for name in lists)  # a writer that sorts names puts "10" before "2"
-            lists = [lists[name] for name in (sorted(lists, key=int) if numbered else lists)]
+        if not isinstance(lists, dict):
+            return (), lists
+        numbered = all(name.isdecimal() for name in lists)  # a writer that sorts names puts "10" before "2"
+        names = tuple(sorted(lists, key=int) if numbered else lists)
+        return names, [lists[name] for name in names]
+
+    def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
+        """Return the file's n lists. Raise ValueError for another number, or for an entry that is no example."""
+        _, lists = self._named_lists()
         if not (isinstance(lists, list) and all(isinstance(one, list) for one in lists)):
             raise bad_value("file", self.file, "a list of indices for each replica, such as [[0, 2], [1, 3]]")
         if len(lists) != n:
@@ -288,6 +295,19 @@ class Owned:
                 f"got data of {count} replicas for a graph of {n}; expected topology.n={count}, in Python n={count}"
             )
         return by_owner(self.owners, n)
+
+
+@dataclass(frozen=True, eq=False)
+class Reordered:
+    """The shards of another partition, of which replica j gets the one at `order[j]`."""
+
+    partition: Partition
+    order: Sequence[int]
+
+    def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...] | None:
+        """Return the other partition's shards in this order."""
+        shards = self.partition.shards(y, n, seed)
+        return shards and tuple(shards[place] for place in self.order)
 
 
 def by_owner(owners: Labels, n: int) -> tuple[Indices, ...]:

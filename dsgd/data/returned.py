@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from inspect import signature
 from numbers import Integral
+from operator import itemgetter
 from typing import Any
 
+from dsgd.data.adapters.client_splits import PerClient
 from dsgd.data.adapters.custom import Own, from_torch, per_replica
+from dsgd.data.clients import by_client
 from dsgd.data.conversion.items import items_of
 from dsgd.data.conversion.loaders import is_loader
 from dsgd.data.derived.inner_splits import load_traced
@@ -44,7 +47,7 @@ def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource
         converted: DataSource = value
         return converted
     if pairs := _client_pairs(value):
-        return _read([train for train, _ in pairs], [test for _, test in pairs], options)
+        return _read(_each(pairs, itemgetter(0)), _each(pairs, itemgetter(1)), options)
     if isinstance(value, Mapping):
         return _of_mapping(value, options)
 
@@ -69,6 +72,11 @@ def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource
 def is_source(value: Any) -> bool:
     """Return True for a data set of dsgd. A torch Dataset may have a method `load` too."""
     return hasattr(value, "load") and not (hasattr(value, "__getitem__") or hasattr(value, "__iter__"))
+
+
+def is_data_mapping(value: Mapping[Any, Any]) -> bool:
+    """Return True if a mapping holds data by split or by client, and False for a task's name and parameters."""
+    return "train" in value or ("name" not in value and bool(_client_pairs(value)))
 
 
 def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSource:
@@ -121,17 +129,17 @@ def _paired(arrays: Any) -> list[Any]:
     return fitting[0]
 
 
-def _index_groups(value: Any) -> list[list[int]]:
+def _index_groups(value: Any) -> dict[Any, list[int]]:
     """Return the indices of each client, if the value maps clients to indices; else nothing."""
     if not isinstance(value, Mapping):
-        return []
-    groups = [one.tolist() if hasattr(one, "tolist") else one for one in _by_client(value)]
-    for group in groups:
+        return {}
+    groups = {client: one.tolist() if hasattr(one, "tolist") else one for client, one in by_client(value).items()}
+    for client, group in groups.items():
         if not isinstance(group, list | tuple | set | range) or not all(map(_is_index, group)):
-            return []
+            return {}
         if not group:
-            raise InputError("got a client without examples; expected at least one index for each")
-    return [sorted(map(int, group)) for group in groups]
+            raise InputError(f"got a client without examples, {client!r}; expected at least one index for each")
+    return {client: sorted(map(int, group)) for client, group in groups.items()}
 
 
 def _is_index(value: Any) -> bool:
@@ -139,30 +147,45 @@ def _is_index(value: Any) -> bool:
     return isinstance(value, Integral | float) and float(value).is_integer() and float(value) >= 0
 
 
-def _by_client(value: Mapping[Any, Any]) -> list[Any]:
-    """Return the values, in the order of their keys if these are numbers."""
-    numbered = all(isinstance(key, Integral) for key in value)
-    return [value[key] for key in (sorted(value) if numbered else value)]
+def _each(clients: PerClient, convert: Callable[[Any], Any]) -> PerClient:
+    """Convert each client's entry, and keep the clients' names if they have any."""
+    if isinstance(clients, Mapping):
+        return {client: convert(entry) for client, entry in clients.items()}
+    return [*map(convert, clients)]
 
 
-def _clients(split: Any) -> list[Any]:
-    """Return the data of each client, if the split is a list or mapping of Datasets or DataLoaders; else nothing."""
-    items = _by_client(split) if isinstance(split, Mapping) else split
-    return [*items] if isinstance(items, list | tuple) and all(map(_is_dataset, items)) else []
+def _clients(split: Any) -> PerClient:
+    """Return the data of each client, if the split is a list or mapping of them, or of None; else nothing."""
+    if not isinstance(split, Mapping | list | tuple):
+        return []
+    is_named = isinstance(split, Mapping)  # in a list, a pair (x, y) is one example
+    has_data = False
+    for entry in split.values() if isinstance(split, Mapping) else split:
+        if _is_dataset(entry) or (is_named and _are_arrays(entry, 2) and entry[0].ndim > 1):
+            has_data = True
+        elif entry is not None and not (isinstance(entry, list) and not entry):
+            return []
+    return _each(split, lambda entry: [] if entry is None else _examples(entry)) if has_data else []
 
 
-def _client_pairs(value: Any) -> list[Any]:
-    """Return the tuples of a list or mapping that has (train, test) for each client; else nothing."""
-    items = _by_client(value) if isinstance(value, Mapping) and "train" not in value else value
-    if isinstance(items, list) and all(isinstance(one, tuple) and len(_clients(one)) == 2 for one in items):
-        return items
-    return []
+def _client_pairs(value: Any) -> PerClient:
+    """Return a list or mapping that has a tuple (train, test) for each client; else nothing."""
+    if isinstance(value, Mapping) and "train" not in value:
+        has_pairs = all(_is_pair(pair) and _clients(dict(enumerate(pair))) for pair in value.values())
+    else:
+        has_pairs = isinstance(value, list) and all(_is_pair(pair) and _clients(pair) for pair in value)
+    return value if has_pairs else []
+
+
+def _is_pair(value: Any) -> bool:
+    return isinstance(value, tuple) and len(value) == 2
 
 
 def _read(train: Any, test: Any, options: Mapping[str, Any]) -> Own:
     trains = _clients(train)
     tests = _clients(test)
-    if tests and len(tests) != len(trains):
+    have_names = isinstance(trains, Mapping) and isinstance(tests, Mapping)
+    if tests and len(tests) != len(trains) and not have_names:
         raise InputError(f"test: got data of {len(tests)} clients; expected one data set, or as many as train has")
     if tests:
         return per_replica(trains, tests=tests, **options)
@@ -201,14 +224,14 @@ def _with_held_out(whole: Any, options: Mapping[str, Any]) -> Own:
     return _with_rows(source, train.indices, "tested on a random fifth")
 
 
-def _grouped(train: Any, test: Any, groups: list[list[int]], options: Mapping[str, Any]) -> Own:
+def _grouped(train: Any, test: Any, groups: Mapping[Any, list[int]], options: Mapping[str, Any]) -> Own:
     from torch.utils.data import Subset
 
     examples = _examples(train.dataset if is_loader(train) else train)
-    if (last := max(map(max, groups))) >= len(examples):
+    if (last := max(map(max, groups.values()))) >= len(examples):
         raise InputError(f"got the index {last} in a client's list; expected indices below {len(examples)}")
-    source = _read([Subset(examples, group) for group in groups], test, options)
-    return _with_rows(source, [index for group in groups for index in group[: options.get("limit")]])
+    source = _read({client: Subset(examples, group) for client, group in groups.items()}, test, options)
+    return _with_rows(source, [index for group in groups.values() for index in group[: options.get("limit")]])
 
 
 def _with_rows(source: Own, rows: Sequence[int], *notes: str) -> Own:

@@ -17,6 +17,7 @@ from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.engine.evaluation.trained_model import final_record, left_out_at, trained_module
 from dsgd.training.engine.finished_module import initial_weight_files
 from dsgd.training.engine.initialization import start_network
+from dsgd.training.node_names import clients_of
 from dsgd.training.recipe.pretraining import Scratch
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ def _complete(
 
     snapshots = range(0, record.last_step, run.snapshot_every) if run.snapshot_every else ()
     record = replace(record, left_out=left_out_at(run, [*replicas, *snapshots]), recalibrated=recalibrated)
-    return _with_origins(folder, run, record)
+    return _with_origins(folder, run, replace(record, clients=clients_of(run)))
 
 
 def _with_origins(folder: Path, run: Run, record: ModelRecord) -> ModelRecord:

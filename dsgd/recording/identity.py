@@ -6,7 +6,8 @@
 no digest sees, such as a file that the module reads. `fits_outputs` says that the default loss was chosen by
 the module's outputs, which end in the `activation`. `outline` is what `dsgd.load` compares a module with.
 `sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
-A run of dsgd's own parts on shuffled built-in data has no such file.
+`node_names` and `clients` name each node and its data, and `assignment` is the digest of how they were matched.
+A run of dsgd's own parts on shuffled built-in data, without node names, has no such file.
 """
 
 from __future__ import annotations
@@ -26,14 +27,17 @@ from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
 from dsgd.storage.manifest import file_digest
+from dsgd.storage.node_file import names_in
 from dsgd.storage.run_folder import IDENTITY
-from dsgd.training.provenance.fingerprint import own_files, without_network
+from dsgd.training.node_names import data_orders, is_by_position, matched_clients, may_name_clients, node_names
+from dsgd.training.provenance.fingerprint import digest_of, own_files, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.task import has_legacy_rule
 from dsgd.training.validation.module_check import check_of, undone_activation
 from topologies.arguments import about
+from topologies.node_names import names_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -61,16 +65,24 @@ class Identity:
     validation: str = ""
     activation: str | None = None  # None if the folder does not say
     damage: str = ""  # the reason why a folder's record cannot be read
+    node_names: Sequence[str] = ()
+    clients: Sequence[str] = ()
+    assignment: str = ""
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
-        if not (self.parts or self.numbers or self.sampling):
+        if not (self.parts or self.numbers or self.sampling or self.node_names or self.assignment):
             return {}
         return {name: value for name, value in vars(self).items() if name != "damage"}
 
 
 def identity_of(run: Run) -> Identity:
     """Return what a new folder records of a run."""
+    nodes: dict[str, Any] = {
+        "node_names": node_names(run),
+        "clients": matched_clients(run),
+        "assignment": assignment_of(run),
+    }
     run = without_network(run)
     sources = dict(own_files((run, run.scheme)))
     parts = parts_of(run) | (
@@ -81,9 +93,11 @@ def identity_of(run: Run) -> Identity:
     sampling = sampling_of(run)
     validation = validation_digest(run)
     if not is_users(run.model):
-        return Identity(parts, sampling=sampling, validation=validation)
+        return Identity(parts, sampling=sampling, validation=validation, **nodes)
     numbers = numbers_of(run)
-    return Identity(parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation, undone_activation(run))
+    return Identity(
+        parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation, undone_activation(run), **nodes
+    )
 
 
 def fits_outputs(run: Run) -> bool:
@@ -96,6 +110,16 @@ def sampling_of(run: Run) -> str:
     if run._has_shuffled_data():
         return ""
     return LEGACY if has_legacy_rule(run.task) else SEEDED
+
+
+def assignment_of(run: Run) -> str:
+    """Hash the names of the graph and of the clients, and which data each node has. No other digest has them."""
+    if is_by_position(run.task):
+        return LEGACY
+    names = names_of(run.topology)
+    if not (names or may_name_clients(run.task)):
+        return ""
+    return digest_of([names, matched_clients(run), data_orders(run)])
 
 
 def validation_digest(run: Run) -> str:
@@ -204,4 +228,6 @@ def recorded_identity(path: Path) -> Identity:
         return Identity(damage=f"{file}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
     validation = str(content.get("validation", ""))
     fits = content.get("fits_outputs") is True
-    return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"))
+    nodes: dict[str, Any] = {key: names_in(content, key) for key in ("node_names", "clients")}
+    nodes["assignment"] = str(content.get("assignment", ""))
+    return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"), **nodes)

@@ -18,8 +18,11 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.saved_module import initial_module
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import OpenRun, partial_run, rebuild_run
+from dsgd.storage.node_file import read_node_names
 from dsgd.training.engine.evaluation.trained_model import check_replica, record_of, trained_module
+from dsgd.training.engine.nodes import finished_node_names
 from dsgd.training.engine.result import Best, Result
+from dsgd.training.node_names import node_index
 from dsgd.training.provenance.plugins import SETTINGS
 from dsgd.training.recipe.saved_weights import assign
 
@@ -48,12 +51,17 @@ class PartialResult(Result):
     def _known(self) -> OpenRun:
         return self.reopened or rebuild_run(self.folder or self.path)
 
+    @cached_property
+    def _node_names(self) -> tuple[str, ...]:
+        folder = self.folder or self.path
+        return read_node_names(folder) or finished_node_names(None, self._known.run)
+
     @property
     def best(self) -> Best | None:
         best = super().best
         return best and _PartialBest(best.step, best.row, best.params, result=self)
 
-    def model(self, replica: int | None = None) -> nn.Module:
+    def model(self, replica: int | str | None = None) -> nn.Module:
         return self._module(self.params, replica, self._steps())
 
     def measure(self, metric: str | Metric | Callable[[Any], Any], /, **options: Any) -> dict[str, Any]:
@@ -69,8 +77,10 @@ class PartialResult(Result):
     def _run_for_metrics(self) -> Run:
         return self._complete_for(FOR_METRICS)._on_its_data()
 
-    def _module(self, leaves: Mapping[str, Tensor], replica: int | None, step: int) -> nn.Module:
+    def _module(self, leaves: Mapping[str, Tensor], replica: int | str | None, step: int) -> nn.Module:
         run = self._run_for(FOR_MODELS)
+        if isinstance(replica, str):
+            replica = node_index(self._node_names, replica)
         if not self._known.missing.keys() & {"task", "loss"}:
             return trained_module(run, leaves, replica, step, self.model_record)
 
@@ -116,7 +126,7 @@ class PartialResult(Result):
 class _PartialBest(Best):
     result: PartialResult = field(kw_only=True, compare=False)
 
-    def model(self, replica: int | None = None) -> nn.Module:
+    def model(self, replica: int | str | None = None) -> nn.Module:
         return self.result._module(self.params, replica, self.step)
 
 

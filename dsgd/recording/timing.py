@@ -24,7 +24,7 @@ from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
-from dsgd.training.settings.named_network import check_network, network_files, on_graph, read_network
+from dsgd.training.settings.named_network import check_network, network_files, on_nodes, read_network
 from dsgd.training.settings.named_network import network_name as network_name
 from dsgd.training.validation.fit import check_mixing
 from topologies import NETWORKS, NetworkProfile
@@ -95,7 +95,7 @@ def _of_result(result: Result, network: NetworkProfile | None) -> Timeline:
 def _stopwatch(run: Run, network: NetworkProfile | None) -> Stopwatch:
     _refuse_none(network)
     assert network is not None
-    network = on_graph(network, run.topology)
+    network = on_nodes(network, run)
     check_network(network, run.n, run.seed)
     return stopwatch_of(run, network)
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError
 from dsgd.reports.figures import COLOURS, INK, LOW, NARROW, WIDTH, Figure, Frames, canvas, rendered
 from dsgd.reports.formatting import symbols
+from dsgd.reports.nodes import short_name
 from topologies.sizes import squarest_factors
 
 if TYPE_CHECKING:
@@ -89,17 +90,19 @@ def _heads(axes: Axes, lines: Sequence[tuple[Point, Point, float]], length: floa
 
 @dataclass(frozen=True)
 class Marks:
-    """The nodes that a drawing tells apart by their shape.
+    """The nodes that a drawing tells apart by their shape, and their names.
 
     Args:
         attackers: They are triangles, and have no value.
         at_times: Those that are absent in some step.
         absent: Those of them that are absent at each named time; the last time is drawn, unless the values name theirs.
+        names: The name of each node, if they have names.
     """
 
     attackers: Collection[int] = ()
     at_times: Collection[int] = ()
     absent: Mapping[str, Collection[int]] = field(default_factory=dict)
+    names: Sequence[str] = ()
 
 
 def draw_graph(
@@ -137,7 +140,7 @@ def draw_graph(
         if shown:
             _coloured(drawing, axes, places, shown[times[-1]], size, symbols(meaning))
             if len(graph) <= MOST_NUMBERED:
-                _number_nodes(axes, position, size)
+                _label_nodes(axes, position, size, marks.names)
         else:
             axes.plot(*zip(*places, strict=True), "o", color=COLOURS[0], markersize=size, zorder=2, clip_on=False)
         if keys := [*_marked(axes, position, marks, absent[-1] if absent else "", size), *keys]:
@@ -150,13 +153,18 @@ def draw_graph(
         return replace(rendered(drawing, title, caption), frames=frames)
 
 
-def _number_nodes(axes: Axes, position: Mapping[Any, Point], size: float) -> None:
-    """Write each node's number beside it: outside a circle, and else diagonally, where a grid has no edge."""
+def _label_nodes(axes: Axes, position: Mapping[Any, Point], size: float, names: Sequence[str]) -> None:
+    """Write each node's name or number beside it: outside a circle, and else diagonally, where a grid has no edge."""
     on_circle = all(math.isclose(math.hypot(*point), 1) for point in position.values())
     for number, point in enumerate(position.values()):
         dx, dy = point if on_circle else (0.7, 0.7)
         offset = (size + 5) * dx, (size + 5) * dy
-        axes.annotate(str(number), point, offset, textcoords="offset points", ha="center", va="center", fontsize=10)
+        look: dict[str, Any] = {"ha": "center", "va": "center", "fontsize": 10, "parse_math": False}
+        if names and abs(dx) > 0.1:  # a name extends away from its node
+            look["ha"] = "left" if dx > 0 else "right"
+        axes.annotate(
+            short_name(names[number]) if names else str(number), point, offset, textcoords="offset points", **look
+        )
 
 
 def _marked(axes: Axes, position: Mapping[Any, Point], marks: Marks, absent: str, size: float) -> list[Artist]:

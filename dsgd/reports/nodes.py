@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.errors import one_line
 from dsgd.reports.figures import NARROW, Figure, canvas, rendered
 from dsgd.reports.plots import Series, curves
 
@@ -17,9 +18,18 @@ if TYPE_CHECKING:
 HEIGHT = 4.9  # inches, as the graph beside it
 PIXELS = 256  # along each axis, at least
 MOST_NUMBERED = 16  # nodes or classes whose cells have room for a number
+MOST_NAMED = 24  # nodes whose rows have room for a name
+LONGEST_NAME = 14
 
 
-def draw_class_counts(counts: np.ndarray) -> Figure:
+def short_name(name: str) -> str:
+    """Return a node's name for a drawing. A long one keeps both ends, since names often differ only at one."""
+    text = one_line(name)
+    half = LONGEST_NAME // 2
+    return text if len(text) <= LONGEST_NAME else f"{text[: half - 1]}…{text[-half:]}"
+
+
+def draw_class_counts(counts: np.ndarray, names: Sequence[str] = ()) -> Figure:
     """Draw the counts (nodes, classes) as a heat map. A single row stands for all nodes."""
     from matplotlib.ticker import MaxNLocator
 
@@ -38,6 +48,8 @@ def draw_class_counts(counts: np.ndarray) -> Figure:
                 count = counts[node, label]
                 colour = "white" if count > 0.6 * most else "black"
                 axes.text(label, node, str(count), color=colour, fontsize=9, ha="center", va="center")
+        if len(names) == len(counts) <= MOST_NAMED:
+            axes.set_yticks(range(len(names)), [*map(short_name, names)], parse_math=False)
         caption = "Each row is the shard of one node."
         if shared:
             axes.set_yticks([0], ["all"])

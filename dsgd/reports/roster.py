@@ -7,8 +7,10 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from dsgd.quantities import number_in
+from dsgd.storage.node_file import read_node_names
 from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ATTACKERS
+from topologies.node_names import label
 
 MOST_NAMED = 12  # replicas in a sentence
 MOST_REPLICAS = 2**24  # a folder that claims more is damaged
@@ -25,6 +27,7 @@ class Roster:
         absent: For the step of each measurement, those that were absent in the last step before it.
         counted: For the step of each measurement, the replicas that it counts; by default the honest ones.
         notes: Sentences on what is unknown.
+        names: The name of each node, if they have names.
     """
 
     n: int = 0
@@ -33,6 +36,7 @@ class Roster:
     absent: Mapping[int, Sequence[int]] = field(default_factory=dict)
     counted: Mapping[int, Sequence[int]] = field(default_factory=dict)
     notes: Sequence[str] = ()
+    names: Sequence[str] = ()
 
     @cached_property
     def honest(self) -> list[int]:
@@ -52,23 +56,25 @@ class Roster:
 
 
 def recorded_roster(record: Record, n: int = 0) -> Roster:
-    """Return what a folder says itself, without any plug-in: its attackers. By default `n` is its configuration's."""
+    """Return what a folder says itself, without any plug-in: attackers and names. By default `n` is the stored one."""
     topology = record.config.get("topology")
     size = n or (topology.get("n") if isinstance(topology, dict) else 0)
     n = size if isinstance(size, int) and size <= MOST_REPLICAS else 0
     named: list[object] = next(
         (event[ATTACKERS] for event in record.events if isinstance(event.get(ATTACKERS), list)), []
     )
-    return Roster(n, sorted({one for one in named if isinstance(one, int) and 0 <= one < n}))
+    attackers = sorted({one for one in named if isinstance(one, int) and 0 <= one < n})
+    names = read_node_names(record.path)
+    return Roster(n, attackers, names=names if len(names) == n else ())
 
 
-def listed(replicas: Collection[int]) -> str:
-    """Name replicas by their numbers, or the first of many.
+def listed(replicas: Collection[int], node_names: Sequence[str] = ()) -> str:
+    """Name replicas by their numbers and names, or the first of many.
 
     >>> listed([3]), listed([0, 2, 5])
     ('replica 3', 'replicas 0, 2 and 5')
     """
-    names = [str(replica) for replica in replicas]
+    names = [label(node_names, replica) for replica in replicas]
     if len(names) > MOST_NAMED:
         names[MOST_NAMED - 1 :] = [f"{len(names) - MOST_NAMED + 1} more"]
     return f"replicas {', '.join(names[:-1])} and {names[-1]}" if len(names) > 1 else f"replica {names[0]}"

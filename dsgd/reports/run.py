@@ -152,7 +152,7 @@ def run_report(
         notes.append(f"Execution: {record.summary['execution']}.")
     notes += [*_on_mixing(record), *roster.notes]
     if roster.at_times:
-        who = "all replicas" if len(roster.at_times) == roster.n else listed(roster.at_times)
+        who = "all replicas" if len(roster.at_times) == roster.n else listed(roster.at_times, roster.names)
         notes.append(f"Absent at times: {who}.")
     costs = cost_figures({"": [[row for row in record.rows if "diverged" not in row]]}, [network_name])
     report = RunReport(record, command, main, graphs, further, tables, found.gap, notes, constant)
@@ -245,7 +245,8 @@ def _on_attackers(roster: Roster) -> list[str]:
     if not roster.attackers:
         return []
     counted = "the one honest replica" if len(roster.honest) == 1 else f"the {len(roster.honest)} honest replicas"
-    return [f"Attacked by {listed(roster.attackers)}. The averaged model and the metrics count only {counted}."]
+    attackers = listed(roster.attackers, roster.names)
+    return [f"Attacked by {attackers}. The averaged model and the metrics count only {counted}."]
 
 
 def _on_mixing(record: Record) -> list[str]:
@@ -347,8 +348,12 @@ def replicas_table(record: Record, roster: Roster | None = None) -> Table:
     for row in record.rows:
         found = [*zip_longest(*(_of_replicas(row, column) for column in names.values()))]
         owners: Sequence[int | None] = roster.owners(row["step"], len(found)) or (None,) * len(found)
-        rows += [(row["step"], j, *values) for j, values in zip(owners, found, strict=True)]
-    return Table("Replicas", ("step", "replica", *names), rows)
+        for replica, values in zip(owners, found, strict=True):
+            rows.append((row["step"], replica, *values))
+            if roster.names:
+                rows[-1] += (None if replica is None else roster.names[replica],)
+    columns = ("step", "replica", *names)
+    return Table("Replicas", (*columns, "name") if roster.names else columns, rows)
 
 
 def config_table(record: Record) -> Table:
@@ -399,7 +404,8 @@ def _network(record: Record, schedule: Schedule | None, roster: Roster) -> Netwo
     """Build the network section, coloured by the replicas' values, with notes on what could not be shown."""
     if schedule is None:
         return Network()
-    marks = Marks(roster.attackers, roster.at_times, {f"step {step}": nodes for step, nodes in roster.absent.items()})
+    absent = {f"step {step}": nodes for step, nodes in roster.absent.items()}
+    marks = Marks(roster.attackers, roster.at_times, absent, roster.names)
     try:
         of_replicas = {quantity: _over_time(record, column, roster) for quantity, column in OF_REPLICAS.items()}
         return network(schedule, of_replicas, marks)
@@ -416,7 +422,7 @@ def _node_figures(record: Record, roster: Roster, drawn: Network, data: NodeData
         when, values = accuracies.popitem()
         figures.append(draw_by_node(values, ACCURACY, when))
     if data and data.class_counts.size:
-        figures.append(draw_class_counts(data.class_counts))
+        figures.append(draw_class_counts(data.class_counts, roster.names))
     return figures
 
 

@@ -54,6 +54,7 @@ class ModelRecord:
         seed: The seed with which the model was built, if it is known.
         inferred: The folder had no record, and this one follows from its other files.
         source_hashes: The first digits of the SHA-256 of that folder's input files, which stand in for the sketches.
+        clients: The name of the client whose data each replica was trained on, if the clients have names.
     """
 
     parameters: Sequence[str] = ()
@@ -72,6 +73,7 @@ class ModelRecord:
     seed: int | None = None
     inferred: bool = False
     source_hashes: Sequence[str] = ()
+    clients: Sequence[str] = ()
 
     def counted(self, leaves: Mapping[str, Tensor], step: int) -> list[int]:
         """Return the replicas that count in the averaged model, of the tensors (n, ...) after `step` steps."""
@@ -126,6 +128,8 @@ def write_model_record(folder: Path, record: ModelRecord, sha256: str | None = N
         tensors |= {f"{step}/{name}": tensor for name, tensor in buffers.items()}
     facts = {name: value for name, value in vars(record).items() if name not in (FROZEN, "recalibrated")}
     facts["sources"] = [*dict.fromkeys(_relative(source, folder) for source in record.sources)]
+    if not record.clients:  # a restored record must have the hash of the original, which may lack this key
+        facts.pop("clients", None)
     with replacing(folder / MODEL_RECORD) as temporary:
         write_whole(tensors, temporary, HASH_ENTRY | {"record": json.dumps(facts)})
         embed_hash(temporary)

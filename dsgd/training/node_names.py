@@ -1,21 +1,170 @@
-"""Decide which node of a run has which name."""
+"""Decide which node of a run has which name, and which client's data.
+
+The graph's names come first, and clients with the same names move to their nodes. In a graph without names, the clients
+name the nodes in their own order. Files of speeds and availability follow these names, and never move a client: a
+network must not change what a synchronous run trains.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import warnings
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Protocol
 
-from topologies.node_names import names_of
+from dsgd.data import DataSet, Examples, Iid, Sampler, Table
+from dsgd.data.adapters.custom import Own
+from dsgd.data.clients import shard_names
+from dsgd.data.partition import ByColumn, IndexLists
+from dsgd.data.representatives import source_of
+from dsgd.declarations import declared
+from dsgd.errors import UserError, bad_value
+from dsgd.training.task import Task, marked, mini_batches
+from topologies import NetworkProfile, Schedule
+from topologies.arguments import about
+from topologies.formats.named_edges import shown
+from topologies.networks import Custom
+from topologies.node_names import differences, indices, label, listed, names_of, reordering
 
-if TYPE_CHECKING:
-    from dsgd.training.spec import RunSpec
+
+class NameSources(Protocol):
+    """The settings of a run that may name its nodes."""
+
+    @property
+    def task(self) -> Task: ...
+    @property
+    def topology(self) -> Schedule: ...
+    @property
+    def network(self) -> NetworkProfile | None: ...
 
 
-def node_names(run: RunSpec) -> tuple[str, ...]:
-    """Return the name of each node; empty if the nodes have only indices."""
-    return names_of(run.topology)
+@dataclass(frozen=True)
+class _TaskTraits:
+    _by_position: bool = False  # no setting: it is True for a folder or pickle of dsgd 0.5 or earlier
+    _absent_clients: tuple[str, ...] = ()  # those of the data for which the task stands in
 
 
-def node_label(run: RunSpec, node: int) -> str:
+def node_names(run: NameSources) -> tuple[str, ...]:
+    """Return the name of each node; empty if the nodes have only indices. This may load the data."""
+    names = names_of(run.topology) or clients_of(run)
+    if not names and isinstance(run.network, Custom):
+        with suppress(OSError, UserError):  # the run reports a wrong file
+            names = run.network._node_names(run.topology.n)
+    return () if names == indices(len(names)) else names
+
+
+def node_label(run: NameSources, node: int) -> str:
     """Return a node's index for a message, with its name if it has one, as in "2 (Tokyo)"."""
-    names = node_names(run)
-    return f"{node} ({names[node]})" if names else str(node)
+    return label(node_names(run), node)
+
+
+def node_index(names: Sequence[str], name: str) -> int:
+    """Return the index of the node with this name. Raise KnobError if there is none."""
+    if name not in names:
+        raise bad_value("replica", name, f"an index, or one of {listed(names)}" if names else "an index from 0 on")
+    return names.index(name)
+
+
+def clients_of(run: NameSources) -> tuple[str, ...]:
+    """Return the name of the client whose data each node has; empty if the clients have no names."""
+    clients = _listed_clients(run)
+    if order := _order(run, clients):
+        clients = tuple(clients[client] for client in order)
+    clients = clients or declared(_TaskTraits, run.task)._absent_clients
+    return () if clients == indices(len(clients)) else clients
+
+
+def matched_clients(run: NameSources) -> tuple[str, ...]:
+    """Return the clients to which other sources are matched: none in an older folder."""
+    return () if is_by_position(run.task) else clients_of(run)
+
+
+def client_order(run: NameSources) -> list[int]:
+    """Return the position of each node's client in the data; empty if no client moves."""
+    return _order(run, _listed_clients(run))
+
+
+def owner_order(run: NameSources, data: DataSet, split: Examples) -> list[int]:
+    """Return each node's owner in the test or validation examples, whose clients may have their own order."""
+    order = client_order(run) or [*range(run.topology.n)]
+    paired = reordering(data.train.columns.owner_names, split.columns.owner_names)
+    if is_by_position(run.task) or len(paired) != len(order):
+        return order
+    return [paired[client] for client in order]
+
+
+def data_orders(run: NameSources) -> list[list[int]]:
+    """Return the orders of the training, test and validation data, each empty unless it moves a client."""
+    orders: list[list[int]] = [client_order(run), [], []]
+    if isinstance(run.task.partition, Iid) and _listed_clients(run):
+        data = run.task.data.load()
+        for place, split in enumerate((data.test, data.validation), start=1):
+            if split is not None and split.owners is not None:
+                orders[place] = owner_order(run, data, split)
+    return [[] if order == sorted(order) else order for order in orders]
+
+
+def node_batches(run: NameSources, data: DataSet, batch_size: int | None, seed: int) -> Sampler:
+    """Create the sampler that gives each node its client's examples."""
+    return mini_batches(run.task, data, run.topology.n, batch_size, seed, client_order(run))
+
+
+def warn_of_unmatched(run: NameSources) -> None:
+    """Warn if both the graph and the data have names, and a node does not have the client of its name."""
+    names = names_of(run.topology)
+    clients = clients_of(run) if names else ()
+    if not clients or reordering(names, clients) == [*range(len(names))]:
+        return
+    if reordering(names, clients):
+        cause = "the run is from dsgd 0.5 or earlier"
+    else:
+        cause = f"the clients' names are not the graph's ({differences(names, 'the graph', clients, 'the data')})"
+    pairs = [f"{shown(client)} on {shown(name)}" for name, client in zip(names, clients, strict=True) if name != client]
+    warnings.warn(f"task: {cause}, so the clients are placed in their own order: {listed(pairs)}", stacklevel=2)
+
+
+def may_name_clients(task: Task) -> bool:
+    """Return False if a task is known to have no named clients. This loads no data."""
+    if not isinstance(task.partition, Iid):
+        return isinstance(task.partition, ByColumn | IndexLists)
+    source = task.data
+    while type(source).__module__.startswith("dsgd."):
+        if isinstance(source, Own):
+            return source.data.train.owners is not None
+        if source_of(source) is None:
+            return isinstance(source, Table) and bool(source.owner)
+        source = source_of(source)
+    return True
+
+
+def is_by_position(task: Task) -> bool:
+    """Return True if a task's clients meet graphs and files by their position, as in dsgd 0.5."""
+    return declared(_TaskTraits, task)._by_position
+
+
+def with_position_rule(task: Task, by_position: bool) -> Task:
+    """Return the task with the rule of dsgd 0.5, or with matching by name."""
+    return marked(task, _by_position=by_position)
+
+
+def standing_in(task: Task, clients: Sequence[str]) -> Task:
+    """Return a task that stands in for data that are not at hand, so that files still find these clients."""
+    return marked(task, _absent_clients=tuple(clients)) if clients else task
+
+
+def _listed_clients(run: NameSources) -> tuple[str, ...]:
+    """Return the clients' names in the data's order; empty unless there is one client for each node."""
+    clients: tuple[str, ...] = ()
+    if may_name_clients(run.task):
+        with suppress(OSError, UserError):  # the run reports wrong data where it needs them
+            clients = shard_names(run.task.partition, run.task.data.load())
+    return clients if len(clients) == run.topology.n else ()
+
+
+def _order(run: NameSources, clients: Sequence[str]) -> list[int]:
+    if not clients or is_by_position(run.task):
+        return []
+    with about("topology"):
+        order = reordering(names_of(run.topology) or indices(len(clients)), clients)
+    return [] if order == sorted(order) else order

@@ -13,7 +13,7 @@ from dsgd.data.derived.held_out import SplitRule, with_split_rule
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
-from dsgd.data.partition import ByColumn, IndexLists, Owned
+from dsgd.data.partition import ByColumn, IndexLists, Owned, Reordered
 from dsgd.data.representatives import SHUFFLED, Order, order_of
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
@@ -64,10 +64,16 @@ def has_legacy_rule(task: Task) -> bool:
     return declared(_TaskTraits, task)._legacy
 
 
+def marked(task: Task, **marks: object) -> Task:
+    """Return a copy of the task with attributes that are no settings."""
+    task = copy(task) if hasattr(task, "__dict__") else Task(task.data, task.partition)
+    vars(task).update(marks)
+    return task
+
+
 def with_rule(task: Task, legacy: bool) -> Task:
     """Return the task with the legacy sampling rule or the seeded one."""
-    task = copy(task) if hasattr(task, "__dict__") else Task(task.data, task.partition)
-    vars(task)["_legacy"] = legacy
+    task = marked(task, _legacy=legacy)
     return with_split_rule(task, split_rule(task))
 
 
@@ -87,8 +93,13 @@ def pretraining_for(task: Task, pretraining: Any) -> Any:
     return with_split_rule(pretraining, SplitRule(has_legacy_rule(task)))
 
 
-def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed: int) -> Sampler:
-    """Create the sampler of n replicas. Examples that have owners stay with them, unless the task names a partition."""
+def mini_batches(
+    task: Task, data: DataSet, n: int, batch_size: int | None, seed: int, order: Sequence[int] = ()
+) -> Sampler:
+    """Create the sampler of n replicas. Examples that have owners stay with them, unless the task names a partition.
+
+    With an `order`, replica j gets the shard `order[j]`.
+    """
     partition, owners = task.partition, data.train.owners
     if owners is not None and isinstance(partition, Iid):
         partition = Owned(owners)
@@ -96,6 +107,8 @@ def mini_batches(task: Task, data: DataSet, n: int, batch_size: int | None, seed
         partition = data.train.listed_by(partition)
     with about("task.partition"):
         groups, _ = groups_of(partition, data)
+    if order:
+        partition = Reordered(partition, order)
     return sampler(partition, groups, n, batch_size, seed, declared(InputTraits, data.train.x).weights)
 
 

@@ -69,6 +69,29 @@ class LinkCells(NamedTuple):
         return f"a row but no column for {before}, and a column but no row for {above}"
 
 
+def _node_column(path: str, table: Mapping[str, list[str]], nodes: Matcher) -> tuple[str, Sequence[str]]:
+    """Return the head and the cells of the column that identifies the nodes; no cells if there is none.
+
+    A column that holds the names of the graph or of the clients does so, whatever its head is.
+    """
+    keys = [name for name in (*NUMBERING, *sorted(table)) if name in table]
+
+    def holding(names: Sequence[str]) -> str | None:
+        words = [name for name in names if not name.isdecimal()]
+        key = max(keys, key=lambda name: overlap(words, table[name]))
+        return key if overlap(words, table[key]) else None
+
+    of_graph, of_clients = holding(nodes.names), holding(nodes.clients)
+    usual = keys[0] if keys[0] in NUMBERING else None
+    key = usual if of_graph is None else of_graph
+    if of_graph is None and of_clients is not None and of_clients != usual:
+        if nodes.lists_clients(table[of_clients]):
+            key = of_clients
+        else:
+            nodes.warn_of_other_clients(path, table[of_clients])
+    return ("", []) if key is None else (key, _distinct(table[key]))
+
+
 def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tuple[dict[str, np.ndarray], str]:
     """Return a table's columns (n,) by name, and a summary. Its first line has heads such as `upload (Mbit/s)`."""
     file = readable(path, [Path(path).suffix.lower()])
@@ -86,12 +109,9 @@ def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tu
             raise bad_value("", ", ".join(lines[0][1]), f"a first line with {wanted}")
         _check_widths(lines)
         table = {name: [cells[place] for _, cells in lines[1:]] for place, name in enumerate(names)}
-        # A column that holds the graph's names identifies the nodes, whatever its head is.
-        words = [name for name in nodes.names if not name.isdecimal()]
-        keys = [name for name in (*NUMBERING, *sorted(names)) if name in table]
-        key = max(keys, key=lambda name: overlap(words, table[name]))
-        labels = _distinct(table[key]) if key in NUMBERING or overlap(words, table[key]) else []
-        if not nodes.names and all(map(str.isdecimal, labels)) and (gap := {*range(len(labels))} - {*map(int, labels)}):
+        key, labels = _node_column(path, table, nodes)
+        has_names = bool(nodes.names) or nodes.lists_clients(labels)
+        if not has_names and all(map(str.isdecimal, labels)) and (gap := {*range(len(labels))} - {*map(int, labels)}):
             raise InputError(f"got no row for node {min(gap)}; expected the nodes 0 to {len(labels) - 1}, each once")
         places, rule = nodes.match(path, labels, size := len(lines) - 1) or ([-1], "")
         if -1 not in places:

@@ -11,6 +11,7 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.errors import InputError
 from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present_in
+from dsgd.recording.stored.evidence import Evidence
 from dsgd.reports.roster import Roster, recorded_roster
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.settings.named_network import on_graph
@@ -18,6 +19,7 @@ from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import REFUSALS, one_line
 from dsgd.training.settings.rounds import Rounds
 from dsgd.training.settings.run_fields import read_links
+from topologies.node_names import names_of
 
 if TYPE_CHECKING:
     from dsgd.storage.run_record import Record
@@ -38,7 +40,9 @@ def roster_of(record: Record, content: Mapping[str, Any], topology: Schedule, ru
     """
     roster = recorded_roster(record, topology.n)
     try:
-        links = on_graph(read_links(content.get("links", "reliable"), "links"), topology)
+        roster = replace(roster, names=roster.names or names_of(topology))
+        links = read_links(content.get("links", "reliable"), "links")
+        links = on_graph(links, topology, Evidence(record.path).identity.clients)
         if (traits := declared(LinksTraits, links)).absences:
             if traits.check:
                 traits.check(topology.n)

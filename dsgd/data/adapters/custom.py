@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from dsgd.data.adapters.client_splits import ClientSplits
 from dsgd.data.adapters.frame_sources import of_tables
 from dsgd.data.adapters.frames import opened
 from dsgd.data.adapters.torch_sources import of_torch
@@ -32,8 +33,12 @@ class Own:
     # `data` with its labels as they came, and shifted, if the run's model chooses between the two
     _readings: tuple[DataSet, ...] = field(default=(), kw_only=True, repr=False, compare=False)
     _columns: str = field(default="", init=False, repr=False)  # so that no cache takes these examples with others
+    _clients: tuple[tuple[str, ...], ...] = field(default=(), init=False, repr=False, metadata={"dsgd_digest": False})
 
     def __post_init__(self) -> None:
+        splits = [split for split in (self.data.train, self.data.test, self.data.validation) if split is not None]
+        if self.data.train.columns.owner_names:
+            object.__setattr__(self, "_clients", tuple(split.columns.owner_names for split in splits))
         object.__setattr__(self, "_columns", digest_of(self.data.train.columns, self.data.test.columns))
 
     def load(self) -> DataSet:
@@ -92,18 +97,19 @@ def from_torch(
         ValueError: An example does not fit the others, or the splits number their classes in two ways (`class_to_idx`).
     """
     if lazy or workers is not None:
-        data = _lazily(train, test, Wishes(lazy, workers, classes, labels, tokens, limit), inputs, pad_id)
+        wishes = Wishes(lazy, workers, classes, labels, tokens, limit)
+        data = _lazily({"train": train}, {"test": test}, wishes, inputs, pad_id)
         return Own(type(train).__name__, data.sha256, data)
     readings = of_torch({"train": train}, {"test": test}, classes, TextSettings(labels, inputs, pad_id), tokens, limit)
     return _own(type(train).__name__, readings)
 
 
 def per_replica(
-    trains: Sequence[Any],
+    trains: Sequence[Any] | Mapping[Any, Any],
     test: Any = None,
     classes: int | None = None,
     *,
-    tests: Sequence[Any] | None = None,
+    tests: Sequence[Any] | Mapping[Any, Any] | None = None,
     labels: Kind = "auto",
     tokens: bool | None = None,
     limit: int | None = None,
@@ -115,27 +121,29 @@ def per_replica(
     """Convert data of which each replica has its own, of any size. The other arguments are those of `from_torch`.
 
     Args:
-        trains: The training data of each replica, in any form that `from_torch` takes.
+        trains: The training data of each replica, in any form that `from_torch` takes. A mapping names the
+            clients, and each goes to the node of its name.
         test: The test data of all.
-        tests: Instead, the test data of each replica. The metric `accuracy` then also judges each on its own.
+        tests: Instead, the test data of each replica. The metric `accuracy` then also judges each on its own. A replica
+            whose entry is None, empty or missing from a mapping gets NaN.
 
     Raises:
         ValueError: An example does not fit the others; the message names it.
     """
-    if not isinstance(trains, Sequence) or not trains:
+    if not isinstance(trains, Sequence | Mapping) or not trains:
         raise KnobError("trains", f"got {type(trains).__name__} without data sets; expected a list, one per replica")
-    if (test is None) == (tests is None) or (tests is not None and len(tests) != len(trains)):
+    if (test is None) == (tests is None) or (isinstance(tests, Sequence) and len(tests) != len(trains)):
         raise InputError(f"expected either `test`, data for all replicas, or `tests`, a list of {len(trains)}")
     if isinstance(test, list) and test and _is_data_set(test[0]):
         raise KnobError("test", "got a list of data sets; expected one for all, or the list as tests=")
+    clients = ClientSplits(trains, test, tests)
+    readings: tuple[DataSet, ...]
     if lazy or workers is not None:
         wishes = Wishes(lazy, workers, classes, labels, tokens, limit)
-        data = _lazily(trains, test if tests is None else tests, wishes, inputs, pad_id, (True, tests is not None))
-        return Own(f"{len(trains)} replicas", data.sha256, data)
-    trained = {f"trains[{j}]": one for j, one in enumerate(trains)}
-    tested = {"test": test} if tests is None else {f"tests[{j}]": one for j, one in enumerate(tests)}
-    readings = of_torch(trained, tested, classes, TextSettings(labels, inputs, pad_id), tokens, limit)
-    return _own(f"{len(trains)} replicas", readings)
+        readings = (_lazily(clients.trains, clients.tests, wishes, inputs, pad_id),)
+    else:
+        readings = of_torch(clients.trains, clients.tests, classes, TextSettings(labels, inputs, pad_id), tokens, limit)
+    return _own(f"{len(trains)} replicas", tuple(map(clients.mark, readings)))
 
 
 def from_hugging_face(
@@ -187,19 +195,18 @@ def _is_data_set(item: Any) -> bool:
 
 
 def _lazily(
-    train: Any,
-    test: Any,
+    trains: Mapping[str, Any],
+    tests: Mapping[str, Any],
     wishes: Wishes,
     inputs: Sequence[str] | None,
     pad_id: int | None,
-    owned: tuple[bool, bool] = (False, False),
 ) -> DataSet:
     """Return a data set that is read when needed. Refuse what only the reader of texts in memory can do."""
     if inputs is not None:
         raise bad_value("inputs", inputs, "none with lazy=True: let the data set return only what the model takes")
     if pad_id is not None:
         raise bad_value("pad_id", pad_id, "none with lazy=True: texts are padded in memory")
-    data = lazy_data_set(train, test, wishes, owned)
+    data = lazy_data_set(trains, tests, wishes)
     if wishes.labels == "auto" and copies_tokens(data):
         raise bad_value("lazy", True, "False for labels that are the input tokens: they are shifted in memory")
     return data

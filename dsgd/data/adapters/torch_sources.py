@@ -83,8 +83,8 @@ def _joined(
             each[j] = replace(each[j], examples=with_columns(each[j].examples, source, [*each[j].examples.columns]))
     labelled = ((name, source, one.examples.y) for (name, source), one in zip(sources.items(), each, strict=True))
     names = common_numbers(labelled)
-    train = each[0] if "train" in trains else owned(each[: len(trains)], "trains")
-    test = each[-1] if "test" in tests else owned(each[len(trains) :], "tests")
+    train = each[0] if "train" in trains else owned(each[: len(trains)], [*trains])
+    test = each[-1] if "test" in tests else owned(each[len(trains) :], [*tests])
     each.clear()  # as large as the examples
     data = of_parts(train, test, classes, form, tokens)
     if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:

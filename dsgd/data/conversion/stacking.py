@@ -90,12 +90,12 @@ def by_column(rows: Sequence[Mapping[str, Any]]) -> dict[str, list[Any]]:
     return {name: [row.get(name) for row in rows] for name in dict.fromkeys(name for row in rows for name in row)}
 
 
-def owned(each: Sequence[Read], name: str) -> Read:
+def owned(each: Sequence[Read], names: Sequence[str]) -> Read:
     """Join the examples of each replica. They are shuffled, so that the first or last ones stand for all."""
     forms = [f"inputs {shown(one.arguments)} and labels of shape {one.examples.y.shape[1:]}" for one in each]
-    for j, form in enumerate(forms):
+    for name, form in zip(names, forms, strict=True):
         if form != forms[0]:
-            raise InputError(f"{name}[{j}]: got {form}; expected {forms[0]}, as the first has")
+            raise InputError(f"{name}: got {form}; expected {forms[0]}, as the first has")
     parts = [one.examples for one in each]
     owners = np.repeat(np.arange(len(parts)), [*map(len, parts)])
     x, y = np.concatenate([part.x for part in parts]), np.concatenate([part.y for part in parts])

@@ -147,7 +147,7 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         worst = max(required, key=lambda column: np.isnan(column.cells).sum())
         given = f"no row without missing cells, most of them in column {worst.name!r}"
         raise InputError(f"{tables[bool(count)].file}: got {given}; expected some: see task.without and task.missing")
-    owners = None
+    owners, sites = None, list[str]()
     if owner:
         owners, sites = _numbered(owner, kept)
         warn_of_spellings(f"{owner.name}: got owners", sites)
@@ -182,7 +182,7 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         blocks.append(columns[-1].encode(values.cells[kept], values.texts, dtype))
     layout = TableLayout(tuple(first.columns), label.name, first.named, spec.separator, spec.decimal)
     whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
-    whole = replace(whole, columns=Columns(FileColumns.of(tables), kept))
+    whole = replace(whole, columns=Columns(FileColumns.of(tables), kept, owner_names=tuple(sites)))
     del inputs, required, blocks  # each is as large as the examples, which are now copied
     data = assembled(
         whole.subset(trained),

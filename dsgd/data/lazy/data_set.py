@@ -144,21 +144,20 @@ class _Split:
     workers: int
 
 
-def lazy_data_set(train: Any, test: Any, wishes: Wishes, owned: tuple[bool, bool] = (False, False)) -> DataSet:
+def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: Wishes) -> DataSet:
     """Return the data set whose training inputs stay unread, and the test inputs too unless they are few.
 
     Args:
-        train: A Dataset or a DataLoader.
-        test: The same.
+        trains: A Dataset or a DataLoader by the name "train", or one for each replica by other names.
+        tests: The same, with the name "test".
         wishes: The user's other arguments.
-        owned: For each of the two, True if it is a list with an entry for each replica.
 
     Raises:
         ValueError: The data have no indices, a sampler's meaning cannot be kept, or an example does not fit.
     """
     splits, named = list[_Split](), list[tuple[str, Any, Array]]()
-    for name, given, of_replica in zip(("train", "test"), (train, test), owned, strict=True):
-        sources = {f"{name}s[{j}]": one for j, one in enumerate(given)} if of_replica else {name: given}
+    owned = "train" not in trains, "test" not in tests
+    for sources, of_replica in zip((trains, tests), owned, strict=True):
         parts = (
             part_of(one, at, wishes.limit, trains=not splits, of_replica=of_replica) for at, one in sources.items()
         )

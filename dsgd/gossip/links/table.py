@@ -20,7 +20,7 @@ from topologies.arguments import about, shown
 from topologies.formats.files import named
 from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_text
-from topologies.node_names import are_indices, names_of, positions
+from topologies.node_names import are_indices, covers, label, names_of, positions
 from topologies.schedules import Schedule
 
 NEVER = 2**40  # the stop of an interval without one
@@ -37,7 +37,7 @@ class Table:
 
     A row [node, start, stop] covers the steps from start to stop - 1, and [node, start] all steps from start on. Nodes
     and steps count from 0. In place of the rows may stand the name of a CSV file with these three columns, which may
-    call the nodes by their names in the graph.
+    call the nodes by their names in the graph, or by those of their clients.
 
     - `absent_in`: the intervals in which nodes are away; they are present in all other steps
     - `present_in`: or those in which they are there; each node then needs one
@@ -50,6 +50,7 @@ class Table:
 
     losses = False
     _graph = cast("Schedule | None", None)
+    _clients = cast("tuple[str, ...]", ())
 
     def __post_init__(self) -> None:
         for knob in ("absent_in", "present_in"):
@@ -71,14 +72,22 @@ class Table:
         """Return True if the intervals may depend on the graph's node names."""
         return bool(self.files())
 
-    def on(self, graph: Schedule) -> Self:
-        """Return an equal table that matches its file with this graph's nodes. A run calls this itself."""
-        if not self.reads_nodes or graph is self._graph:
+    def on(self, graph: Schedule, clients: Sequence[str] | None = None) -> Self:
+        """Return an equal table that matches its file with this graph's nodes. A run calls this itself.
+
+        `clients` names the client on each node. By default the table keeps those that it has.
+        """
+        clients = self._clients if clients is None else tuple(clients)
+        if not self.reads_nodes or (graph is self._graph and clients == self._clients):
             return self
         bound = copy(self)
         vars(bound).pop("_intervals", None)
-        vars(bound)["_graph"] = graph
+        vars(bound).update(_graph=graph, _clients=clients)
         return bound
+
+    @property
+    def _names(self) -> Sequence[str]:
+        return names_of(self._graph) or self._clients
 
     def rows(self) -> np.ndarray:
         """Return the index of the node, the start and the stop of each interval (m, 3)."""
@@ -86,7 +95,7 @@ class Table:
 
     def summary(self) -> str:
         """Return one line on the file that was read."""
-        (nodes, starts, _), names = self.rows().T, names_of(self._graph)
+        (nodes, starts, _), names = self.rows().T, self._names
         listed = shown(", ".join(names[node] if node < len(names) else str(node) for node in np.unique(nodes)))
         facts = f"intervals: {len(nodes):,}, first step: {starts.min():,}, nodes: {listed}"
         return f"{self._knob} from {self.files()[0].name} ({facts})"
@@ -104,9 +113,8 @@ class Table:
             raise KnobError(self._knob, f"got node {nodes.max()}; expected one of the run's {n} nodes, 0 to {n - 1}")
         if self.present_in and len(missing := np.setdiff1d(np.arange(n), nodes)):
             wanted = f"one for each of the {n} nodes; or list the intervals of absence, in absent_in"
-            raise KnobError(
-                self._knob, f"got no interval for node {missing[0]}, which is never there; expected {wanted}"
-            )
+            got = f"no interval for node {label(self._names, missing[0])}, which is never there"
+            raise KnobError(self._knob, f"got {got}; expected {wanted}")
 
     def present(self, at: Moment) -> np.ndarray:
         return self._intervals.cover(at.n, at.step) != bool(self.absent_in)
@@ -127,7 +135,7 @@ class Table:
     def _intervals(self) -> _Intervals:
         given = self.absent_in or self.present_in
         with about(self._knob):
-            rows = _read(Path(given), self._graph, self.legacy) if isinstance(given, str) else given
+            rows = _read(Path(given), self._names, self._clients, self.legacy) if isinstance(given, str) else given
         return _Intervals(np.array([(*row, NEVER)[:3] for row in rows], dtype=np.int64))
 
 
@@ -174,20 +182,19 @@ def _is_interval(row: Sequence[object]) -> bool:
     return 0 <= node < MOST_NODES and 0 <= start < stop <= NEVER
 
 
-def _read(file: Path, graph: Schedule | None, legacy: bool) -> list[tuple[int, ...]]:
+def _read(file: Path, names: Sequence[str], clients: Sequence[str], legacy: bool) -> list[tuple[int, ...]]:
     """Return the rows of a file. Raise InputError with its name and the line for anything else."""
     if not file.exists():
         raise FileNotFoundError(f"{file}: no such file")
     if not file.is_file() or file.stat().st_size > MOST_BYTES:
         raise InputError(f"{file}: got no plain file of at most {MOST_BYTES >> 20} MiB; expected a CSV file")
-    names = () if legacy else names_of(graph)
     with named(file):
-        if not (rows := _parsed(file, names, legacy)):
+        if not (rows := _parsed(file, () if legacy else names, clients, legacy)):
             raise InputError(f"got no intervals; expected rows of {ROW}")
     return rows
 
 
-def _parsed(file: Path, names: Sequence[str], legacy: bool) -> list[tuple[int, ...]]:
+def _parsed(file: Path, names: Sequence[str], clients: Sequence[str], legacy: bool) -> list[tuple[int, ...]]:
     """Return the rows of a file. A header may name the columns, in any order and beside others."""
     lines = ["" if COMMENT.match(line) else line for line in read_text(file).splitlines()]
     separator = separator_of(lines) or next((one for one in "\t;," if any(one in line for line in lines)), " ")
@@ -199,7 +206,7 @@ def _parsed(file: Path, names: Sequence[str], legacy: bool) -> list[tuple[int, .
         own = cells if columns is None else [cells[place] if place < len(cells) else "" for place in columns]
         row = [_whole(cell) for cell in (own[:2] if own[2:] in ([""], ["inf"]) else own)]
         if not _is_interval([0, *row[1:]] if names else row):
-            hint = ". Node names need a graph that has them" * (row[0] is None and not names)
+            hint = ". Node names need a graph that has them, or named clients" * (row[0] is None and not names)
             raise InputError(f"line {number}: got {shown(separator.join(cells))}; expected {ROW}{hint}")
         labels.append(own[0] if row[0] is None else str(row[0]))
         spelled.append(own[0])
@@ -208,6 +215,8 @@ def _parsed(file: Path, names: Sequence[str], legacy: bool) -> list[tuple[int, .
     check_thousands(() if legacy else steps)
     if not names or are_indices(labels, names, len(names), file):
         return rows
+    if covers(clients, listed := [*{*spelled}]) and not covers(names, listed):
+        names = clients
     return [(node, *row[1:]) for node, row in zip(positions(spelled, names, "the graph"), rows, strict=True)]
 
 

@@ -32,6 +32,7 @@ from dsgd.storage.run_folder import has_config, jsonable, steps_of, unit_of
 from dsgd.storage.run_state import FINISHED, state_of
 from dsgd.training.engine.finished_module import initial_weight_files
 from dsgd.training.memory import layout_of
+from dsgd.training.node_names import is_by_position, may_name_clients
 from dsgd.training.provenance import corrections, plugins
 from dsgd.training.provenance.fingerprint import data_digest, origin, own_files, without_network
 from dsgd.training.provenance.own_parts import described, own_parts
@@ -64,6 +65,7 @@ class Kind(Enum):
     REREAD_DATA = "these examples, if the folder's version read a table or loader differently"
     VALIDATION = "the validation examples"
     ANY_DATA = "any data or file that the run reads, also for pre-training, a partition or a metric"
+    NODES = "the names of nodes or clients, or which node has which client's data"
     FROZEN_WEIGHTS = "frozen tensors that the model's constructor loads"
     NUMBERS = "the model's loss or gradient in a trial, by over 0.1 %"
     FINAL_NUMBERS = "the same, if the checkpoint lacks that trial, as a finished run's final state does"
@@ -372,6 +374,23 @@ def _any_data(opened: OpenRun) -> Differences:
         yield Difference(Kind.ANY_DATA, inputs, "have changed", advice=evidence.doubt_of_data(run))
 
 
+def _nodes(opened: OpenRun) -> Differences:
+    evidence, run = opened.evidence, opened.run
+    has_data = opened.source != "load" or (opened.code and "data" in opened.code.objects)
+    if not has_data or opened.missing.keys() & {"task", "topology"} or not has_config(evidence.path):
+        return
+    with suppress(OSError, ValueError):  # missing files are reported where they are needed
+        if evidence.identity.assignment in ("", identity.LEGACY):
+            stored = keep_rules(evidence, run, warns=False) if may_name_clients(run.task) else run
+            differs = is_by_position(stored.task) != is_by_position(run.task)
+        else:
+            if evidence.identity.clients:
+                run.task.data.load()  # without its data, a run seems to have no clients
+            differs = evidence.identity.assignment != identity.assignment_of(run)
+        if differs:
+            yield Difference(Kind.NODES, "the names of the nodes or of their clients", "differ")
+
+
 def _name_examples(run: Run) -> str:
     task = described(run)["task"]
     while isinstance(task.get("source"), dict):
@@ -483,6 +502,7 @@ COMPARISONS: dict[Callable[[OpenRun], Differences], set[Kind]] = {  # in their o
     _data: {Kind.DATA, Kind.REREAD_DATA},
     _validation: {Kind.VALIDATION},
     _any_data: {Kind.ANY_DATA},
+    _nodes: {Kind.NODES},
     _checkpoint: {Kind.DIGEST, Kind.SOURCE, Kind.VERSION},
     _trial: {Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS},
     _faults: {Kind.FAULT, Kind.SHARDS},

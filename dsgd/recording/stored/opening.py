@@ -29,7 +29,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.identity import code_parts, fits_outputs
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.stored.evidence import Evidence
-from dsgd.recording.stored.upgrades import from_0_2, from_0_4, networks
+from dsgd.recording.stored.upgrades import from_0_2, from_0_4, from_0_5, networks
 from dsgd.recording.stored.user_code import OtherExamples, UserCode, bind_code, candidate_tasks, has_examples
 from dsgd.storage.input_hashes import check_inputs, input_copies
 from dsgd.storage.inputs import copy_of, given_names, placed, renamed
@@ -39,6 +39,7 @@ from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ENSEMBLE, TWINS, read_leaves
 from dsgd.training.clock.event_clock import FRESH, NEWEST, PAIRS
 from dsgd.training.engine.result import Result
+from dsgd.training.node_names import standing_in
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.stored_configs import completed, completed_part
 from dsgd.training.recipe.losses import OfTask
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 OF_GRAPH = ("topology", "local_steps", "links", "seed")
+RULES = (from_0_4.SAMPLING, from_0_4.LOSS, from_0_5.NODES)
 
 
 class LostTable(Problem):
@@ -127,7 +129,13 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
         run = _known_part(path, settings, missing)
     if not missing.keys() & {"task", "loss"}:
         run = keep_rules(evidence, run, warns)
+    elif "task" not in missing:
+        run = keep_rules(evidence, run, warns, [from_0_5.NODES])
+    elif warns and from_0_5.may_be_misplaced(evidence, run):
+        say(f"warning: {path} {from_0_5.UNKNOWN_CLIENTS}")
     if lost := _lost_tables(run):
+        if clients := evidence.identity.clients:
+            run = replace(run, task=standing_in(run.task, clients))
         missing["task"] = LostTable(f"data: got no file {lost[0]}, on which {path} was trained")
     return OpenRun(evidence, run, "load", missing, code)
 
@@ -144,10 +152,15 @@ def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
     config = stored_settings(path)
     settings = {name: config[name] for name in names if name in config}
     settings.setdefault("steps", steps_of(path) or 1)
+    settings.setdefault("task", _absent_task(path))
     if "algorithm" in settings and network_decides(config):
         settings["network"] = config.get("network")
     with filtered_warnings("ignore"):  # the training has shown them
         return Run(**settings | given)
+
+
+def _absent_task(path: Path) -> Task:
+    return standing_in(Task(), Evidence(path).identity.clients)
 
 
 def stored_settings(path: Path, config: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -199,6 +212,8 @@ def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]
         known = {name: value for name, value in settings.items() if name not in missing}
         if missing:  # a length in epochs or seconds follows from other settings
             known.update(steps=steps_of(path), epochs=None, seconds=None)
+        if "task" in missing:
+            known["task"] = _absent_task(path)
         if "topology" in missing:
             known["topology"] = {"graph": "ring", "n": settings["topology"]["n"]}
         try:
@@ -213,9 +228,9 @@ def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]
             missing.update({name: problems[name] for name in refused})
 
 
-def keep_rules(evidence: Evidence, run: Run, warns: bool = True) -> Run:
+def keep_rules(evidence: Evidence, run: Run, warns: bool = True, rules: Sequence[from_0_4.Rule] = RULES) -> Run:
     """Return a run with the behaviours that its folder began with, and warn of those that have been corrected."""
-    for rule in from_0_4.RULES:
+    for rule in rules:
         if rule.concerns(run):
             is_old = bool(rule.is_old_in(evidence))
             upgraded = rule.apply(run, is_old)
@@ -227,7 +242,7 @@ def keep_rules(evidence: Evidence, run: Run, warns: bool = True) -> Run:
 
 def with_rules(run: Run, old: bool) -> Run:
     """Return a run with all corrected behaviours, as a new folder has them, or with the old ones."""
-    for rule in from_0_4.RULES:
+    for rule in RULES:
         if rule.concerns(run):
             run = rule.apply(run, old)
     return run
@@ -241,7 +256,7 @@ def with_shared_rules(folder: Path, runs: Mapping[str, Run], entries: Sequence[E
     """
     runs = {label: with_rules(run, old=False) for label, run in runs.items()}
     has_old_runs = False
-    for rule in from_0_4.RULES:
+    for rule in RULES:
         concerned = [label for label, run in runs.items() if rule.concerns(run)]
         old, new = _subjects(folder, rule, entries if concerned else ())
         upgraded = {}

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dsgd.errors import ConfigError, InputError, MissingFile, Problem, one_line
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import agree, algorithm_parts, numbers_of
+from dsgd.recording.identity import agree, algorithm_parts, assignment_of, numbers_of
 from dsgd.recording.stored.comparison import (
     OF_OBJECTS,
     Difference,
@@ -75,6 +75,7 @@ TABLE = {
     Kind.REREAD_DATA:          (WARN,   WARN,   REFUSE, REFUSE, WARN,   REFUSE,  KEY),
     Kind.VALIDATION:           (ACCEPT, REFUSE, REFUSE, REFUSE, WARN,   REFUSE,  ANEW),
     Kind.ANY_DATA:             (ACCEPT, ACCEPT, ACCEPT, REFUSE, ACCEPT, REFUSE,  KEY),
+    Kind.NODES:                (WARN,   WARN,   REFUSE, REFUSE, ACCEPT, REFUSE,  ANEW),
     Kind.FROZEN_WEIGHTS:       (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, REFUSE,  ACCEPT),
     Kind.NUMBERS:              (ACCEPT, WARN,   WARN,   REFUSE, ACCEPT, REFUSE,  ANEW),
     Kind.FINAL_NUMBERS:        (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, WARN,    ACCEPT),
@@ -96,7 +97,7 @@ OTHER_VERSION = {
     **dict.fromkeys([Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS], ACCEPT),
 }
 # For `--other-version` without a checkpoint, where the run starts again; and for SHOW, unless the data are in files
-ANY_EXAMPLES = dict.fromkeys([Kind.DATA, Kind.REREAD_DATA, Kind.VALIDATION, Kind.ANY_DATA], ACCEPT)
+ANY_EXAMPLES = dict.fromkeys([Kind.DATA, Kind.REREAD_DATA, Kind.VALIDATION, Kind.ANY_DATA, Kind.NODES], ACCEPT)
 # For a run of a sweep, which warns once for all runs
 ONE_OF_MANY = dict.fromkeys([Kind.UNRECORDED_ALGORITHM, Kind.FAULT], ACCEPT)
 # For its checkpoint, after REUSE has compared the code
@@ -181,6 +182,8 @@ def is_reusable(folder: Path, run: Run) -> bool:
 def _are_alike(first: Run, second: Run) -> bool:
     if first is second:
         return True
+    if assignment_of(first) != assignment_of(second):
+        return False
     return agree(numbers_of(first), numbers_of(second)) and algorithm_parts(first) == algorithm_parts(second)
 
 

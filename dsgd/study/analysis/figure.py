@@ -67,7 +67,7 @@ def _node_panels(nodes: NodeHistories, columns: Sequence[str], x: str, look: Loo
     for column in columns:
         if column not in NODE_COLUMNS:
             raise bad_value("columns", column, "only columns per node in one call; ax= puts others beside them")
-    runs = as_runs(nodes)
+    runs = as_runs(nodes, by_name=True)
     is_separated = x == NODE or any(NODE in listed(names) for names in (look.hue, look.style, look.col, look.row))
     if not is_separated and (len(nodes) > 1 or len(runs) > MOST_NAMED):
         # Nodes are not independent, so their mean gets no confidence interval by default.

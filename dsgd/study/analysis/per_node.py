@@ -19,7 +19,7 @@ from dsgd.study.analysis.outcomes import diverged
 if TYPE_CHECKING:
     from dsgd.training.run import Run
 
-NODE = "node"
+NODE, NAME = "node", "name"
 NODE_COLUMNS = {  # the lists in a history, with the name of one node's value
     REPLICA_ACCURACIES: "node_test_accuracy",
     "replica_test_losses": "node_test_loss",
@@ -45,12 +45,15 @@ def node_histories(
     Raises:
         InputError: A list lacks nodes, and nothing records which.
     """
+    from dsgd.training.engine.nodes import finished_node_names
+
     if counted is None and folder and folder.is_dir():
         if data := read_node_data(folder):
             counted = data.counted
         elif n := read_record(folder).config.get("topology", {}).get("n"):
             counted = np.ones(n, dtype=bool)
 
+    names = finished_node_names(folder, run)
     histories: dict[int, list[Mapping[str, Any]]] = {}
     for row in history:
         lists = {name: row[column] for column, name in NODE_COLUMNS.items() if row.get(column)}
@@ -59,7 +62,8 @@ def node_histories(
         shared = {name: value for name, value in row.items() if not isinstance(value, list)}
         by_node = [dict(zip(lists, values, strict=True)) for values in zip(*lists.values(), strict=True)]
         for node, values in zip(_listed_nodes(len(by_node), row["step"], run, counted), by_node, strict=True):
-            histories.setdefault(node, []).append({"step": row["step"]} | values | shared)
+            name = {NAME: names[node]} if node < len(names) else {}
+            histories.setdefault(node, []).append(name | {"step": row["step"]} | values | shared)
     ending = history[-1:] if diverged(history) else []
     return {node: [*histories[node], *ending] for node in sorted(histories)}
 
@@ -86,12 +90,17 @@ def _listed_nodes(length: int, step: int, run: Run | None, counted: np.ndarray |
     )
 
 
-def as_runs(nodes: NodeHistories) -> dict[Key, History]:
-    """Return each node as a run with the further setting `node`. Raise InputError if no run has values per node."""
+def as_runs(nodes: NodeHistories, by_name: bool = False) -> dict[Key, History]:
+    """Return each node as a run with the further setting `node`: its index, or `by_name` any name that it has.
+
+    Raises:
+        InputError: No run has values per node.
+    """
     runs = {}
     for key, histories in nodes.items():
         for node, history in histories.items():
-            runs[key.extended(NODE, node)] = history
+            label = history[0].get(NAME, node) if by_name else node
+            runs[key.extended(NODE, label)] = history
     if not runs:
         raise InputError("metrics: got none with values per node; expected accuracy or consensus among them")
     return runs

@@ -13,9 +13,9 @@ from dsgd.gradients import Plain, SpectralSam
 from dsgd.gradients.spectral_sam import POINTS, Bands, spectral_bands
 from dsgd.metrics import Explained
 from dsgd.training import modifiers
+from dsgd.training.node_names import node_batches
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec, is_baseline
-from dsgd.training.task import mini_batches
 from topologies.eigenvalues import is_symmetric
 from topologies.spectral import MOST_NODES, ORDERS, spectrum
 
@@ -63,7 +63,7 @@ def check_graph_and_batches(run: RunSpec) -> None:
     if not is_symmetric(run.topology(0).sparse()):
         wanted = "an undirected graph with symmetric weights, such as exponential_undirected: its spectrum is real"
         raise KnobError("topology", f"got a mixing matrix that is not symmetric with spectral_sam; expected {wanted}")
-    sampler = mini_batches(run.task, run.task.data.load(), run.topology.n, int(run.batch_size), run.seed)
+    sampler = node_batches(run, run.task.data.load(), int(run.batch_size), run.seed)
     # Batch normalisation needs two examples in each part.
     if (total := sum(map(sampler.size_of, range(sampler.n)))) < 4 * POINTS:
         wanted = f"at least {4 * POINTS} over all nodes, which the baseline splits into {2 * POINTS} parts"

@@ -26,7 +26,7 @@ from dsgd.training.run import Run
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
 from dsgd.training.validation.repeated_builds import build_and_compare
-from dsgd.training.validation.warm_start import keep_local_parameters, warn_of_frozen_mean
+from dsgd.training.validation.warm_start import keep_local_parameters, saved_replicas, warn_of_frozen_mean
 
 if TYPE_CHECKING:
     import torch
@@ -89,7 +89,7 @@ def starts(run: Run, network: Network, replicas: Sequence[int], dtype: torch.dty
         row, kept = _mean_start(run, network, row, kept)
     matrix, buffers = new_matrix(len(replicas), row).copy_(row), kept.repeat(len(replicas), 1)
     if run.starts == "own":
-        for i, replica in enumerate(replicas):
+        for i, replica in enumerate(saved_replicas(run, replicas)):
             matrix[i : i + 1], buffers[i : i + 1] = _own_start(run, network, replica, row)
     elif run.starts == "same":
         keep_local_parameters(run, network, replicas, matrix, buffers)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -12,10 +14,13 @@ from dsgd._imports import import_pandas
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import REPLICA_ACCURACIES
-from dsgd.storage.node_file import NodeData
+from dsgd.storage.node_file import NodeData, read_node_names
 from dsgd.training import modifiers
+from dsgd.training.node_names import node_names
 from dsgd.training.spec import is_baseline
 from dsgd.training.validation.fit import sampler_of
+from topologies.node_names import indices as index_names
+from topologies.node_names import listed
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package
@@ -46,6 +51,7 @@ class Nodes:
         indices: For each node, the ascending indices of its examples in your training data; for a table, its rows.
         class_counts: The training labels of each class, (n, classes); None if the labels are no classes.
         counted: False for Byzantine nodes, nodes in quarantine and nodes that have left for good, (n,).
+        names: Each node's name, from the graph, the clients or the network's files; without any, its index as text.
     """
 
     accuracy: np.ndarray
@@ -55,6 +61,7 @@ class Nodes:
     indices: tuple[np.ndarray, ...]
     class_counts: np.ndarray | Any  # with None in place of Any, every use would need a check
     counted: np.ndarray
+    names: tuple[str, ...] = field(default=(), kw_only=True)
 
     if not TYPE_CHECKING:
 
@@ -64,14 +71,19 @@ class Nodes:
     def __len__(self) -> int:
         return len(self.counted)
 
+    def _has_names(self) -> bool:
+        return self.names != index_names(len(self.names))
+
     def to_dataframe(self) -> pd.DataFrame:
         """Return a pandas DataFrame with one row per node.
 
         The columns are `node`, `counted`, `accuracy`, `loss`, `examples`, `class_0`, `class_1`, ... and `indices`.
-        Per-node test sets add `own_accuracy` and `own_loss`.
+        Named nodes add `name`, and per-node test sets add `own_accuracy` and `own_loss`.
         """
-        columns: dict[str, Any] = {"node": range(len(self)), "counted": self.counted}
-        columns |= {"accuracy": self.accuracy, "loss": self.loss}
+        columns: dict[str, Any] = {"node": range(len(self))}
+        if self._has_names():
+            columns["name"] = self.names
+        columns |= {"counted": self.counted, "accuracy": self.accuracy, "loss": self.loss}
         if not np.isnan(self.own_loss).all():
             columns |= {"own_accuracy": self.own_accuracy, "own_loss": self.own_loss}
         columns["examples"] = [len(shard) for shard in self.indices]
@@ -87,10 +99,11 @@ class Nodes:
             values = getattr(self, name)
             if not np.isnan(values).all():
                 ranges.append(f"{name} {np.nanmin(values):.4g} to {np.nanmax(values):.4g}")
-        return f"Nodes({len(self)}: {', '.join(ranges)})"
+        names = f"; named {listed(self.names)}" if self._has_names() else ""
+        return f"Nodes({len(self)}: {', '.join(ranges)}{names})"
 
 
-def nodes_of(data: NodeData, row: Values) -> Nodes:
+def nodes_of(data: NodeData, row: Values, names: tuple[str, ...]) -> Nodes:
     """Join the nodes' data with the last evaluation, whose lists have only the counted nodes."""
     n = len(data.counted)
     scores = {}
@@ -106,7 +119,18 @@ def nodes_of(data: NodeData, row: Values) -> Nodes:
     class_counts = None
     if classes := data.class_counts.shape[1]:
         class_counts = np.broadcast_to(data.class_counts, (n, classes))
-    return Nodes(**scores, indices=indices, class_counts=class_counts, counted=data.counted)
+    if len(names) != n:  # `spectral_sam` has one replica for all nodes
+        names = index_names(n)
+    return Nodes(**scores, indices=indices, class_counts=class_counts, counted=data.counted, names=names)
+
+
+def finished_node_names(folder: Path | None, run: Run | None) -> tuple[str, ...]:
+    """Return the names of a finished run's nodes. The folder comes first, since the run's files may have changed."""
+    names = read_node_names(folder) if folder else ()
+    if run and not names:
+        with suppress(OSError, ValueError):  # the graph's file is gone
+            names = node_names(run)
+    return names
 
 
 def has_scores(row: Values) -> bool:

@@ -26,9 +26,10 @@ from dsgd.targets import SECONDS, Arrival, target_of
 from dsgd.training.engine.evaluation.finished_run import current_device, measure_saved, probe_saved
 from dsgd.training.engine.evaluation.trained_model import finished_snapshot, trained_module
 from dsgd.training.engine.mixing_matrix import mixing_matrix_of, mixing_run_in
-from dsgd.training.engine.nodes import Nodes, has_scores, node_data_of, nodes_of
+from dsgd.training.engine.nodes import Nodes, finished_node_names, has_scores, node_data_of, nodes_of
 from dsgd.training.engine.preprocessing_file import load_preprocessing
 from dsgd.training.modifiers import privacy
+from dsgd.training.node_names import node_index, node_names
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 from dsgd.training.settings.guessed_calls import check_keywords
@@ -68,8 +69,10 @@ class Best:
     run: Run | None = None
     model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
 
-    def model(self, replica: int | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
+    def model(self, replica: int | str | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
         """Return the model of this step as a torch module in evaluation mode: a replica, or by default their mean."""
+        if isinstance(replica, str):
+            replica = node_index(node_names(_known(self.run)), replica)
         return trained_module(_known(self.run), self.params, replica, self.step, self.model_record)
 
     def __repr__(self) -> str:
@@ -177,13 +180,19 @@ class Result:
         }
         return [*map(str, diagnose(self.history, config))]
 
-    def model(self, replica: int | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
+    def model(self, replica: int | str | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
         """Return the trained model as a torch module in evaluation mode, on the device of `params`.
 
         Args:
-            replica: The number of a replica, from 0 on; by default the mean of all honest replicas.
+            replica: The index of a replica, or its node's name; by default the mean of all honest replicas.
         """
+        if isinstance(replica, str):
+            replica = node_index(self._node_names, replica)
         return trained_module(self._known_run(), self.params, replica, self._steps(), self.model_record)
+
+    @cached_property
+    def _node_names(self) -> tuple[str, ...]:
+        return finished_node_names(self.folder, self.run)
 
     @cached_property
     def nodes(self) -> Nodes:
@@ -209,7 +218,7 @@ class Result:
                 row = self.measure("accuracy", train_examples=1)
             except InputError as error:
                 warn(f"nodes: accuracy and loss are NaN where the run has not measured them ({error})", stacklevel=3)
-        return nodes_of(data, row)
+        return nodes_of(data, row, self._node_names)
 
     @cached_property
     def preprocessing(self) -> Preprocessing:

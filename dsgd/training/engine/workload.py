@@ -9,6 +9,7 @@ from dsgd.declarations import declared
 from dsgd.gossip.links import LinksTraits
 from dsgd.training.clock.event_clock import events_of
 from dsgd.training.engine.traffic import planned_ledger
+from dsgd.training.node_names import node_names
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import tables_in
 from dsgd.training.settings.registry import name_of
@@ -16,6 +17,7 @@ from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.spec import staleness_limit
 from dsgd.training.validation.asynchrony import check_asynchrony
 from dsgd.training.validation.data_line import MOST_LINES
+from topologies.formats.named_edges import shown
 from topologies.networks import Custom
 
 MOST_EVENTS = 500_000  # from which the shares of a longer run are taken; a million take some seconds
@@ -115,7 +117,9 @@ def _shares(run: Run, algorithm: AdPsgd) -> str:
     counts = events_of(run, planned_ledger(run, 1)[0]).gradients(steps)
     if not counts.any():
         return "none in the first steps"
-    least, most = (f"{100 * counts[i] / counts.sum():.3g}% (node {i})" for i in (counts.argmin(), counts.argmax()))
+    names = node_names(run) or range(run.n)
+    extremes = counts.argmin(), counts.argmax()
+    least, most = (f"{100 * counts[i] / counts.sum():.3g}% (node {shown(names[i])})" for i in extremes)
     if counts.max() <= UNEQUAL * counts.min():
         return "in about equal fractions"
     shares = f"in fractions from {least} to {most}"

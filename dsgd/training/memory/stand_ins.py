@@ -28,6 +28,7 @@ from dsgd.metrics.peers import by_workers
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
 from dsgd.training import modifiers
+from dsgd.training.node_names import matched_clients, standing_in
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Scratch
@@ -69,6 +70,7 @@ def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: b
     positions = data.train.y.shape[1:] if data.targets == "positions" else ()
     shards = sampler_of(run, data).shards
     train, test = (_blank(len(part), positions) for part in (data.train, data.test))
+    task = Task(_Data(DataSet(train, test, CLASSES, "")), Iid() if shards is None else _Partition(shards))
     build = partial(_module_class(), layout, frozen, positions, buffers, normalizes)
     # `Run` accepts other running statistics than mixed ones only if the model declares batch normalisation.
     model: Any = _Model(build, is_users(run.model), 1 if run.running_statistics == "mix" else 2)
@@ -76,7 +78,7 @@ def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: b
         model = own_model(build())
     return replace(
         run if run.time_budget is None else replace(run, seconds=None),  # the small model's steps would take less time
-        task=Task(_Data(DataSet(train, test, CLASSES, "")), Iid() if shards is None else _Partition(shards)),
+        task=standing_in(task, matched_clients(run)),
         model=model,
         twins=tuple(twin if leaves_no_trace(twin) else Plain() for twin in run.twins),
         metrics=tuple(_shortened(one, run) for one in run.metrics if is_tried(one)),

@@ -34,12 +34,12 @@ from dsgd.gradients.dp_sgd import DpSgd, DpSgdMechanism
 from dsgd.gradients.private import OUTSIDE_A_RUN, Private
 from dsgd.training.modifiers.modifier import Keeps, Modifier
 from dsgd.training.modifiers.single_examples import check_single_examples
+from dsgd.training.node_names import node_batches
 from dsgd.training.recipe.pretraining import Pretrained, Saved
 from dsgd.training.settings.choices import FULL
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.twins import gradient_of, is_fair, twin_name
 from dsgd.training.spec import RunSpec, staleness_limit
-from dsgd.training.task import mini_batches
 
 # The accountant diagonalises the Laplacian once, or once for each curious node.
 MOST_NODES = {"eavesdropper": 4096, "curious_node": 256}
@@ -66,7 +66,7 @@ def _mechanism(run: RunSpec, settings: Gradient) -> Gradient:
 
 def _sampler(run: RunSpec) -> Sampler:
     batch_size = None if run.batch_size == FULL else int(run.batch_size)
-    return mini_batches(run.task, run.task.data.load(), run.n, batch_size, run.seed)
+    return node_batches(run, run.task.data.load(), batch_size, run.seed)
 
 
 def _columns(run: RunSpec, step: int) -> dict[str, float]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -147,13 +147,13 @@ def misread_by_0_4(part: object, graph: Schedule) -> bool:
     return numbers_on(replace(part, legacy=AS_IN_0_4), graph) not in (None, numbers_on(part, graph))
 
 
-def numbers_on(part: Custom | Table, graph: Schedule) -> bytes | None:
+def numbers_on(part: Custom | Table, graph: Schedule, clients: Sequence[str] = ()) -> bytes | None:
     """Return the numbers that a network or a churn table has on a graph; None if it refuses its files."""
     try:
         with filtered_warnings("ignore"):
             if isinstance(part, Table):
-                return on_graph(part, graph).rows().tobytes()
-            speeds = replace(on_graph(part, graph).speeds(graph.n), gaps=())
+                return on_graph(part, graph, clients).rows().tobytes()
+            speeds = replace(on_graph(part, graph, clients).speeds(graph.n), gaps=())
             return b"".join(np.asarray(one).tobytes() for one in vars(speeds).values())
     except REFUSALS:
         return None

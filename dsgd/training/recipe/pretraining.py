@@ -172,6 +172,7 @@ class Saved:
 
     All replicas start from that run's `result.model()`, which is its last model also with `keep_best`. Parameters
     that are local in both runs stay with their node. With `starts=own`, replica j starts from `result.model(j)`.
+    Named clients get the replica of their name.
 
     - `path`: the run's folder, its `best.safetensors`, or the file of a state dict
     - `step`: take the run's snapshot after so many steps instead of its final replicas

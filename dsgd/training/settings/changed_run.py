@@ -12,6 +12,7 @@ from typing import Any
 from dsgd.data import PARTITIONS, Iid
 from dsgd.data.adapters.custom import Own
 from dsgd.data.representatives import source_of
+from dsgd.data.returned import is_data_mapping
 from dsgd.errors import KnobError
 from dsgd.metrics.module_function import ModuleFunction
 from dsgd.training.recipe.learning_rates import (
@@ -110,7 +111,7 @@ def _without_dots(settings: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(task, type) and hasattr(task, "load"):
             raise KnobError("task", f"got the class {task.__name__}; expected an object, such as {task.__name__}()")
         if not is_whole_task(task):
-            task = dict(task) if isinstance(task, Mapping) and "train" not in task else {"name": task}
+            task = dict(task) if isinstance(task, Mapping) and not is_data_mapping(task) else {"name": task}
         elif any(path.startswith("task.") for path in paths):
             task = {"name": task.data, "partition": task.partition}
         given["task"] = task

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import Field, fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar, cast
@@ -15,6 +15,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip.links import Links, Table, Together
 from dsgd.gradients import ALL_GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
+from dsgd.training.node_names import NameSources, matched_clients
 from dsgd.training.settings.parts import PLAIN, built, named
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import is_namesake
@@ -39,11 +40,17 @@ def read_network(given: Any, path: str = "network") -> Any:
     return built(NETWORKS[name], knobs, path, as_given)
 
 
-def on_graph(part: T, graph: Schedule) -> T:
-    """Return a network or links whose files are matched with the nodes of this graph."""
+def on_graph(part: T, graph: Schedule, clients: Sequence[str] | None = None) -> T:
+    """Return a network or links whose files are matched with the nodes of this graph, and with any new clients."""
     if isinstance(part, Together) and any(table.files() for table in tables_in(part)):
-        return cast("T", replace(part, parts=tuple(on_graph(one, graph) for one in part.parts)))
-    return cast("T", part.on(graph)) if isinstance(part, Custom | Table) else part
+        return cast("T", replace(part, parts=tuple(on_graph(one, graph, clients) for one in part.parts)))
+    return cast("T", part.on(graph, clients)) if isinstance(part, Custom | Table) else part
+
+
+def on_nodes(part: Any, run: NameSources) -> Any:
+    """Return a network or links whose files are matched with a run's nodes. Only files make it load the data."""
+    has_files = any(one.files() for one in ([part] if isinstance(part, Custom) else tables_in(part)))
+    return on_graph(part, run.topology, matched_clients(run) if has_files else ())
 
 
 def tables_in(links: Links) -> list[Table]:

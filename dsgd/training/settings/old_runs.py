@@ -5,6 +5,7 @@ from typing import Any
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
+from dsgd.training.node_names import may_name_clients, with_position_rule
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.part_checks import in_words, is_part
 from dsgd.training.task import pretraining_for, with_rule
@@ -32,6 +33,8 @@ def restore_pickle(run: Any, state: dict[str, Any]) -> None:
             vars(run)[f.name] = f.default_factory()
     vars(run).update(state)
     vars(run)["network"] = on_graph(run.network, run.topology)  # dsgd 0.3 pickled it without the graph
+    if not vars(run).pop("_matches_clients", False) and may_name_clients(run.task):  # a pickle of dsgd 0.5 or earlier
+        vars(run)["task"] = with_position_rule(run.task, by_position=True)
     is_old = not vars(run).pop("_has_sampling_rule", False)  # a pickle of dsgd 0.4 or earlier
     if is_old and not run._has_shuffled_data():
         vars(run)["task"] = with_rule(run.task, legacy=True)

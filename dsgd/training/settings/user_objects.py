@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from dsgd.data import PARTITIONS, DataSource
-from dsgd.data.returned import source_of
+from dsgd.data.returned import is_data_mapping, source_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.module_copies import copied_to_host
 from dsgd.errors import ConfigError, KnobError
@@ -25,7 +25,7 @@ from topologies.arguments import about
 
 def plain_containers(value: Any) -> Any:
     """Return a setting with lists and dicts in place of other containers, such as Hydra's."""
-    if isinstance(value, Mapping) and "train" not in value:
+    if isinstance(value, Mapping) and not is_data_mapping(value):
         return {key: plain_containers(item) for key, item in value.items()}
     if isinstance(value, MutableSequence) and not callable(value):
         return [*map(plain_containers, value)]
@@ -54,7 +54,7 @@ def task_of(given: Any) -> Any:
     """Return the task of data or of a function that returns them. A task that is given by name stays as it is."""
     if isinstance(given, Task) and not hasattr(given.data, "load"):
         return Task(_source(given.data, {}), part(PARTITIONS, "iid", given.partition, "task.partition"))
-    if isinstance(given, Mapping) and "train" not in given:
+    if isinstance(given, Mapping) and not is_data_mapping(given):
         if isinstance(given.get("name"), str | int | float | None):
             return given
         arguments = {name: plain_containers(value) for name, value in given.items() if name != "name"}

@@ -26,8 +26,10 @@ from dsgd.storage.weight_files import (
     read_weight_file,
     record_beside,
 )
+from dsgd.training.node_names import client_order, clients_of, matched_clients
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.recipe.saved_weights import EXPORT
+from topologies.node_names import covers, differences, positions
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -48,11 +50,21 @@ def keep_local_parameters(run: Run, network: Network, replicas: Sequence[int], m
         averaged = file.tensors()
         started = tensors_of(network.module)
         names = [name for name in names if not differ(to_host(as_real(started[name])).float(), averaged[name].float())]
-    for row, replica in enumerate(replicas):
+    for row, replica in enumerate(saved_replicas(run, replicas)):
         local = {name: file.leaves[name][replica] for name in names}
         if all(tensor.isfinite().all() for tensor in local.values()):  # a diverged node starts from the average
             for name, tensor in local.items():
                 rows[name][row].copy_(tensor)
+
+
+def saved_replicas(run: Run, nodes: Sequence[int]) -> Sequence[int]:
+    """Return the saved run's replica for each of these nodes: that of the same client."""
+    if not isinstance(run.pretraining, Saved) or not (clients := matched_clients(run)):
+        return nodes
+    saved = read_weight_file(Path(run.pretraining.path), verify=False).record.clients
+    # A run without recorded names had its clients in the data's order.
+    order = positions(clients, saved, "the saved run") if covers(saved, clients) else client_order(run)
+    return [order[node] for node in nodes] if order else nodes
 
 
 def _local(file: WeightFile) -> list[str]:
@@ -105,6 +117,11 @@ def warn_of_other_model(run: Run, data: DataSet) -> None:
     if file.path.name == ENSEMBLE and record.best_step not in (None, file.step):
         best = f"the model that keep_best has kept (step {record.best_step})"
         warn(f"and starts from its last model (step {file.step}); for {best}, give {file.path.with_name(BEST)}")
+    if record.clients and (run.starts == "own" or staying_local(run, file)):
+        clients = clients_of(run)
+        if not covers(record.clients, clients):
+            found = differences(record.clients, "that run", clients, "this run")
+            warn(f"whose clients have other names ({found}), so its replicas go to the clients in order")
     if run.starts == "own":
         return
 

@@ -26,6 +26,7 @@ from dsgd.training.clock.dry_run import refuse_unplanned
 from dsgd.training.clock.stopwatch import bytes_of, meeting_of
 from dsgd.training.engine.result import Result
 from dsgd.training.engine.traffic import planned_ledger
+from dsgd.training.node_names import node_index
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.settings.parts import part
@@ -76,8 +77,10 @@ class EarlierResult(Result):
 
     doubt: str = ""
 
-    def model(self, replica: int | None = None) -> nn.Module:
+    def model(self, replica: int | str | None = None) -> nn.Module:
         """Return the trained model, as `Result.model` does. Other examples do no harm while the shapes fit."""
+        if isinstance(replica, str):
+            replica = node_index(self._node_names, replica)
         try:
             return super().model(replica)
         except InputError as error:

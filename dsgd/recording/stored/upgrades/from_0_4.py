@@ -125,7 +125,6 @@ LOSS = Rule(
     warning="was trained on the wrong loss, which takes the model's probabilities for logits. The folder keeps that "
     "loss, also in runs that you add; for the right one, train in a new folder",
 )
-RULES = (SAMPLING, LOSS)
 
 
 def with_trained_losses(records: Sequence[Record]) -> list[Record]:

@@ -12,6 +12,7 @@ from dsgd.data.groups import groups_of
 from dsgd.data.own_tests import like_shares
 from dsgd.data.partition import Indices, by_owner
 from dsgd.errors import KnobError
+from dsgd.training.node_names import owner_order
 from dsgd.training.run import Run
 from dsgd.training.spec import is_baseline
 
@@ -30,7 +31,8 @@ def own_examples(
     if judged is None or is_baseline(run):
         return None
     if judged.owners is not None and isinstance(partition, Iid):
-        return by_owner(judged.owners, run.n)
+        owned = by_owner(judged.owners, run.n)
+        return tuple(owned[owner] for owner in owner_order(run, data, judged))
     if not run.own_tests:
         return None
     if shards is None:

@@ -1,0 +1,46 @@
+"""Find the names that data give to their clients: keys of a mapping, a table's owners, a column, or index lists."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from numbers import Integral
+from typing import Any
+
+import numpy as np
+
+from dsgd.data.examples import DataSet, Examples
+from dsgd.data.groups import groups_of
+from dsgd.data.partition import ByColumn, Iid, IndexLists, Partition
+
+
+def by_client(given: Mapping[Any, Any] | Sequence[Any]) -> dict[Any, Any]:
+    """Return each client's entry by its key, or by its position in a list. Keys that are all numbers are sorted."""
+    if not isinstance(given, Mapping):
+        return dict(enumerate(given))
+    numbered = all(isinstance(key, Integral) for key in given)
+    return {key: given[key] for key in (sorted(given) if numbered else given)}
+
+
+def with_owner_names(examples: Examples, names: Sequence[Any]) -> Examples:
+    """Return the examples with the name of each owner."""
+    return replace(examples, columns=replace(examples.columns, owner_names=tuple(map(str, names))))
+
+
+def shard_names(partition: Partition, data: DataSet) -> tuple[str, ...]:
+    """Return the clients' names in the order of the partition's shards; empty if they have none."""
+    if isinstance(partition, Iid):
+        return () if data.train.owners is None else data.train.columns.owner_names
+    # A subclass may order its shards in another way.
+    if type(partition) is IndexLists:
+        return partition._named_lists()[0]
+    if type(partition) is ByColumn:
+        groups, _ = groups_of(partition, data)
+        first_examples = np.unique(groups, return_index=True)[1]
+        return tuple(map(_spelled, data.train.columns[str(partition.by)][first_examples].tolist()))
+    return ()
+
+
+def _spelled(value: object) -> str:
+    is_whole = isinstance(value, float) and value.is_integer()  # as in a table's numeric column
+    return f"{value:.0f}" if is_whole else str(value)

@@ -1,0 +1,380 @@
+"""Every source of node names is matched to the run's one list, and older folders keep their assignment."""
+
+import csv
+import json
+import pickle
+import random
+from contextlib import contextmanager
+from pathlib import Path
+
+import networkx as nx
+import numpy as np
+import pytest
+import torch
+from torch.nn.functional import cross_entropy
+from torch.utils.data import DataLoader, TensorDataset
+
+import dsgd
+from dsgd.data import per_replica, with_validation
+from dsgd.gossip.links.links import present_in
+from dsgd.training import node_names as naming
+from dsgd.training.engine.evaluation.local_test_sets import own_examples
+from dsgd.training.node_names import node_names
+from dsgd.training.validation.fit import check
+
+pytestmark = pytest.mark.filterwarnings("error:.*(names|in their own order)", "ignore:(loss rose|replicas oscillate)")
+
+MARKS = {"Tokyo": 1, "Lima": 2, "São Paulo": 3, "Oslo": 4, "Cairo": 5}
+NAMES = [*MARKS]
+EDGES = [("Tokyo", "Lima"), ("Tokyo", "Oslo"), ("Tokyo", "Cairo"), ("Oslo", "São Paulo"), ("Oslo", "Lima")]
+SMALL = {"model": "linear", "n": 5, "steps": 2, "batch_size": 2}
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def rows(name, count=None):
+    """Return a client's examples. Their first input tells whose they are."""
+    count = 5 + MARKS[name] if count is None else count
+    x = torch.randn(count, 2, generator=torch.Generator().manual_seed(MARKS[name] + count))
+    x[:, 0] = MARKS[name]
+    return TensorDataset(x, torch.arange(count) % 2)
+
+
+def clients(names=NAMES, count=None):
+    return {name: rows(name, count) for name in names}
+
+
+def written(file, *lines):
+    with Path(file).open("w", encoding="utf-8", newline="") as opened:
+        csv.writer(opened).writerows(lines)
+    return file
+
+
+def table(names, file="sites.csv", **settings):
+    lines = [(name, *x.tolist(), int(y)) for name in names for x, y in rows(name)]
+    file = written(file, ("site", "mark", "a", "y"), *lines)
+    return {"name": "table", "file": file, "y": "y", "x": ["mark", "a"], "standardise": False, **settings}
+
+
+def pooled(names):
+    whole = TensorDataset(*map(torch.cat, zip(*(rows(name).tensors for name in NAMES), strict=True)))
+    return whole, {name: np.flatnonzero(whole.tensors[0][:, 0] == MARKS[name]).tolist() for name in names}
+
+
+def groups(order, tag):
+    whole, lists = pooled(order["data"])
+    return whole, clients(order["tests"], 2), lists
+
+
+def index_lists(order, tag):
+    whole, lists = pooled(order["data"])
+    Path(f"{tag}.json").write_text(json.dumps(lists))
+    return dsgd.Task((whole, whole), {"name": "index_lists", "file": f"{tag}.json"})
+
+
+DATA = {
+    "splits": lambda order, _: (clients(order["data"]), clients(order["validation"], 3), clients(order["tests"], 2)),
+    "pairs": lambda order, _: {name: (rows(name), rows(name, 2)) for name in order["data"]},
+    "tensors": lambda order, _: {name: (rows(name).tensors, rows(name, 2).tensors) for name in order["data"]},
+    "lazy": lambda order, _: per_replica(clients(order["data"]), tests=clients(order["tests"], 2), lazy=True),
+    "held out": lambda order, _: with_validation(per_replica(clients(order["data"]), tests=clients(order["tests"])), 9),
+    "some tests": lambda order, _: (clients(order["data"]), clients(order["tests"][:3], 2)),
+    "groups": groups,
+    "index lists": index_lists,
+    "owner": lambda order, tag: table(order["data"], f"{tag}.csv", owner="site"),
+    "column": lambda order, tag: table(order["data"], f"{tag}.csv", partition={"name": "by_column", "by": "site"}),
+}
+
+
+def graph_object(names):
+    graph = nx.empty_graph(names)
+    graph.add_edges_from(EDGES)
+    return graph
+
+
+def graph_file(names, tag):
+    nx.write_gml(graph_object(names), f"{tag}.gml")  # whose node numbers give the order
+    return f"{tag}.gml"
+
+
+def speeds(names=NAMES, file="speeds.csv", head="node"):
+    return written(file, (head, "step_time (s)"), *((name, MARKS.get(name, 9)) for name in names))
+
+
+def latency(source, target):
+    return 0 if source == target else 10 * MARKS[source] + MARKS[target]
+
+
+def run_in(order, form, graph, tag):
+    matrix = [(source, *(latency(source, target) for target in order["latency"])) for source in order["latency"]]
+    network = {
+        "nodes": speeds(order["speeds"], f"{tag}-speeds.csv"),
+        "latency": written(f"{tag}-latency.csv", ("", *order["latency"]), *matrix),
+        "time_unit": "s",
+    }
+    absences = [(name, MARKS[name], MARKS[name] + 1) for name in order["churn"] if name != "Lima"]
+    links = {"name": "table", "absent_in": written(f"{tag}-churn.csv", *absences)}
+    topology = {"object": graph_object(order["graph"]), "file": graph_file(order["graph"], tag), "ring": "ring"}[graph]
+    return dsgd.Run(
+        task=DATA[form](order, tag), topology=topology, network=network, links=links, **SMALL | {"steps": 9}
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("graph", ["object", "file", "ring"])
+@pytest.mark.parametrize("form", DATA)
+def test_reordering_any_source_leaves_each_name_its_data_neighbours_and_speed(form, graph):
+    generator = random.Random(form + graph)
+    sources = ["data", "tests", "validation", "graph", "speeds", "latency", "churn"]
+    order = {source: generator.sample(NAMES, 5) for source in sources}
+    for source in sources:
+        run = run_in(order | {source: generator.sample(NAMES, 5)}, form, graph, source)
+        names = node_names(run)
+        data, batches = check(run)
+        measured = run.network.speeds(5)
+        assert sorted(names) == sorted(NAMES)
+        assert [{*data.train.x[shard][:, 0]} for shard in batches.shards] == [{MARKS[name]} for name in names]
+        for split in (data.test, data.validation):
+            if split is not None and split.owners is not None:
+                expected = [np.flatnonzero(split.x[:][:, 0] == MARKS[name]).tolist() for name in names]
+                assert [own.tolist() for own in own_examples(run, data, batches.shards, split)] == expected
+        assert measured.step_time.tolist() == [MARKS[name] for name in names]
+        assert measured.latency.tolist() == [[latency(source, target) for target in names] for source in names]
+        for name in {*NAMES} - {"Lima"}:
+            assert np.flatnonzero(~present_in(run.links, run.moment(MARKS[name]))).tolist() == [names.index(name)]
+        if graph != "ring":
+            pairs = np.argwhere(np.triu(run.topology(0).sparse().toarray(), 1))
+            assert {frozenset((names[i], names[j])) for i, j in pairs} == {*map(frozenset, EDGES)}
+
+
+def sizes(result):
+    return dict(zip(result.nodes.names, map(len, result.nodes.indices), strict=True))
+
+
+SIZES = {name: len(rows(name)) for name in NAMES}
+
+
+def named_run(**settings):
+    return dsgd.Run(**{"task": (clients(), clients(NAMES[::-1], 4)), "topology": nx.Graph(EDGES)} | SMALL | settings)
+
+
+@pytest.mark.slow
+def test_each_name_trains_and_is_tested_as_in_plain_pytorch():
+    result = dsgd.train(named_run(model=torch.nn.Linear(2, 2), local_steps=9, steps=1, batch_size="full", lr=0.5))
+    for node, name in enumerate(result.nodes.names):
+        model = result.run.model.build((2,), 2)
+        x, y = rows(name).tensors
+        cross_entropy(model(x), y).backward()
+        torch.optim.SGD(model.parameters(), lr=0.5).step()
+        torch.testing.assert_close(result.model(name).weight, model.weight)
+        x, y = rows(name, 4).tensors
+        assert result.nodes.own_loss[node] == pytest.approx(cross_entropy(model(x), y).item(), rel=1e-5)
+    with pytest.raises(ValueError, match="one of Cairo, Lima"):
+        result.model("Paris")
+
+
+def test_a_graph_without_names_keeps_the_clients_order_and_numbers_stay_indices():
+    network = {
+        "nodes": written("speeds.csv", ("node", "step_time (s)"), *((node, node + 1) for node in (4, 0, 1, 3, 2)))
+    }
+    run = named_run(topology="ring", network=network)
+    assert node_names(run) == tuple(NAMES)
+    assert run.network.speeds(5).step_time.tolist() == [1, 2, 3, 4, 5]
+    numbered = named_run(
+        task=({str(MARKS[name] - 1): rows(name) for name in NAMES[::-1]}, rows("Lima")), topology="ring"
+    )
+    assert node_names(numbered) == ()
+    assert [*map(len, check(numbered)[1].shards)] == [*SIZES.values()]
+
+
+@pytest.mark.parametrize(
+    ("listed", "head", "settings"),
+    [(["Paris", *NAMES[::-1]], "node", {}), (NAMES[::-1], "hospital", {}), (NAMES, "node", {"names": NAMES[::-1]})],
+    ids=["larger file", "any head", "selection"],
+)
+def test_speeds_find_their_clients(listed, head, settings):
+    run = named_run(topology="ring", network={"nodes": speeds(listed, head=head), **settings})
+    assert run.network.speeds(5).step_time.tolist() == [*MARKS.values()]
+
+
+def test_a_file_names_the_nodes_if_nothing_else_does():
+    assert node_names(dsgd.Run(n=5, network={"nodes": speeds()})) == tuple(NAMES)
+
+
+def test_other_names_keep_their_order_with_a_warning_that_lists_them():
+    others = ["Cairo", "Tokio", "Lima", "Oslo", "São Paulo"]
+    with pytest.warns(UserWarning, match="only in the graph: 'Tokio'; only in the data: 'Tokyo'.* Tokyo on Cairo"):
+        assert [*map(len, check(named_run(topology=nx.cycle_graph(others)))[1].shards)] == [*SIZES.values()]
+    for head in ("node", "hospital"):
+        with pytest.warns(UserWarning, match="only in the data: 'Tokyo'; only in the file: 'Tokio'"):
+            run = named_run(topology="ring", network={"nodes": speeds(others, f"{head}.csv", head)})
+        assert run.network.speeds(5).step_time.tolist() == [5, 9, 2, 4, 3]
+    with pytest.warns(UserWarning, match="only in the training data: 'Tokyo'; only in the test data: 'Tokio'"):
+        per_replica(clients(), tests=dict.fromkeys(others, rows("Lima")))
+
+
+def without_tests(empty):
+    return [empty if name in ("Tokyo", "São Paulo", "Cairo") else rows(name, 4) for name in NAMES]
+
+
+EMPTY = rows("Lima", 0)
+TRAINS = [*clients().values()]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "task",
+    [
+        lambda: per_replica(TRAINS, tests=without_tests(EMPTY)),
+        lambda: per_replica(TRAINS, tests=without_tests(None)),
+        lambda: per_replica(TRAINS, tests=without_tests(DataLoader(EMPTY)), lazy=True),
+        lambda: [*zip(TRAINS, without_tests(None), strict=True)],
+        lambda: (TRAINS, without_tests(EMPTY), without_tests([])),
+        lambda: (clients(), clients(["Oslo", "Lima"], 4)),
+    ],
+    ids=["empty", "None", "lazy", "tuples", "validation", "left out"],
+)
+def test_a_client_without_test_examples_gets_nan(task):
+    result = dsgd.train(task=task(), **SMALL)
+    tests = [one.tensors for one in without_tests(EMPTY)]
+    expected = [cross_entropy(result.model(node)(x), y).item() for node, (x, y) in enumerate(tests)]
+    np.testing.assert_allclose(result.nodes.own_loss, expected, rtol=1e-5)
+    assert result.history[-1]["own_test_loss_replicas_mean"] == pytest.approx(np.nanmean(expected), rel=1e-5)
+
+
+def test_texts_may_lack_a_test_set_too_but_not_all():
+    texts = [{"input_ids": [1, 2, 3], "labels": 0}, {"input_ids": [2, 1], "labels": 1}]
+    first, second = (per_replica([texts, texts], tests=tests).load() for tests in ([texts, []], [[], texts]))
+    assert (first.test.owners.tolist(), second.test.owners.tolist()) == ([0, 0], [1, 1])
+    assert first.sha256 != second.sha256
+    with pytest.raises(ValueError, match="at least one client"):
+        per_replica([texts, texts], tests=[[], None])
+
+
+def test_an_error_in_the_data_names_the_client():
+    with pytest.raises(ValueError, match=r"trains\['Oslo'\]"):
+        per_replica(clients() | {"Oslo": EMPTY}, rows("Lima"))
+
+
+@pytest.mark.slow
+def test_a_folder_knows_names_speeds_and_absences_without_its_data(dsgd_command):
+    links = {"name": "table", "absent_in": written("churn.csv", ("Oslo", 1, 2))}
+    run = named_run(topology="ring", network={"nodes": speeds(NAMES[::-1])}, links=links, algorithm="ad_psgd", steps=4)
+    trained = dsgd.train(run, out="run")
+    loaded = dsgd.load("run")
+    assert sizes(loaded) == SIZES
+    assert loaded.model("Oslo").state_dict().keys() == trained.params.keys()
+    assert dsgd.clock("run").at(4) == trained.history[-1]["simulated_seconds"]
+    assert [text.get_text() for text in loaded.plot("replica_test_losses").legends[0].texts] == NAMES
+    dsgd_command("report", "run")
+    page = Path("run/report.html").read_text(encoding="utf-8")
+    assert "replica 3 (Oslo)" in page
+    assert page.count(">São Paulo</text>") >= 2  # in the graph, and beside the class counts
+
+
+def test_data_frames_show_the_names():
+    pytest.importorskip("pandas")
+    result = dsgd.train(named_run())
+    for frame in (result.nodes.to_dataframe(), result.to_dataframe(per_node=True)):
+        assert {*zip(frame["node"], frame["name"], strict=True)} == {*enumerate(sorted(NAMES))}
+
+
+@pytest.mark.slow
+def test_the_slow_site_of_a_table_gets_the_fewest_gradients(dsgd_command):
+    table(NAMES)
+    written("speeds.csv", ("node", "step_time (ms)"), *((name, 100 if name == "Tokyo" else 10) for name in NAMES))
+    data = "task=table task.file=sites.csv task.y=y task.owner=site model=linear n=5 steps=20 batch_size=2"
+    output = dsgd_command(
+        "run", *data.split(), "algorithm=ad_psgd", "network=lan", "network.nodes=speeds.csv", "--out", "run"
+    )
+    assert "% (node Tokyo) to " in str(output)
+    result = dsgd.load("run")
+    slowest = result.run.gradient_counts(20).argmin()
+    assert {*result.nodes.indices[slowest]} <= {*range(SIZES["Tokyo"])}
+
+
+@pytest.mark.slow
+def test_renamed_clients_are_another_run():
+    swapped = dict(zip(NAMES[::-1], TRAINS, strict=True))  # the same examples in the same order
+    first, second = (named_run(task=(train, rows("Lima"))) for train in (clients(), swapped))
+    dsgd.train(first, out="run")
+    with pytest.raises(ValueError, match="the names of the nodes or of their clients differ"):
+        dsgd.train(second, out="run", resume=True)
+    for run in (first, second, first):
+        dsgd.sweep(run, seed=[0], out="sweep")
+    assert sorted(sizes(dsgd.load(folder))["Tokyo"] for folder in Path("sweep/runs").iterdir()) == [6, 10]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("starts", ["same", "own"])
+@pytest.mark.parametrize(
+    "source", [(clients(NAMES[::-1]), rows("Lima")), (TRAINS, rows("Lima"))], ids=["named", "list"]
+)
+def test_personal_parameters_follow_their_client_into_a_warm_start(source, starts):
+    saved = dsgd.train(named_run(task=source, topology="ring", local_parameters=["*bias"]), out="saved")
+    start = {"name": "saved", "path": "saved"}
+    result = dsgd.train(named_run(pretraining=start, local_parameters=["*bias"], starts=starts, lr=1e-12))
+    for place, name in enumerate(NAMES):
+        before = saved.model(name if isinstance(source[0], dict) else place)
+        torch.testing.assert_close([*result.model(name).parameters()][-1], [*before.parameters()][-1])
+
+
+@contextmanager
+def as_0_5():
+    """Write folders without matching names, and without a record of them."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(naming, "_listed_clients", lambda run: ())
+        patch.setattr(naming, "reordering", lambda wanted, known: [])
+        yield
+    for file in Path().rglob("identity.json"):
+        record = json.loads(file.read_text())
+        file.write_text(
+            json.dumps({key: record[key] for key in record.keys() - {"node_names", "clients", "assignment"}})
+        )
+
+
+OLD = {
+    "graph": lambda: named_run(task=(clients(), rows("Lima"))),
+    "tests": lambda: named_run(topology="ring"),
+    "speeds": lambda: dsgd.Run(
+        task=table(NAMES, owner="site"), network={"nodes": speeds()}, algorithm="ad_psgd", **SMALL
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", OLD)
+def test_an_older_folder_keeps_its_assignment_with_a_warning(case, capsys, recwarn):
+    with as_0_5():
+        whole = dsgd.train(OLD[case](), steps=4)
+        dsgd.train(OLD[case](), out="old")
+    resumed = dsgd.train(OLD[case](), steps=4, out="old", resume=True)
+    assert "keeps the assignment of dsgd 0.5" in capsys.readouterr().err
+    assert resumed.history[-1] == whole.history[-1]
+    assert (
+        dsgd.train(resumed.run, out="new").history[-1]
+        == dsgd.train(OLD[case](), steps=4).history[-1]
+        != whole.history[-1]
+    )
+
+
+@pytest.mark.slow
+def test_an_older_sweep_keeps_its_assignment_in_added_seeds(capsys, recwarn):
+    with as_0_5():
+        dsgd.sweep(OLD["graph"](), seed=[0], out="old")
+    for seeds in (2, 3):
+        dsgd.sweep(OLD["graph"](), seed=range(seeds), out="old")
+    assert "keeps the assignment of dsgd 0.5" in capsys.readouterr().err
+    assert [sizes(dsgd.load(folder))["Cairo"] for folder in Path("old/runs").iterdir()] == [SIZES["Tokyo"]] * 3
+    assert "by their position" in capsys.readouterr().err
+
+
+def test_only_an_older_pickle_keeps_the_positions():
+    run = named_run()
+    assert naming.clients_of(pickle.loads(pickle.dumps(run))) == tuple(sorted(NAMES))
+    old = object.__new__(dsgd.Run)
+    old.__setstate__(vars(run) | {"_has_sampling_rule": True})
+    assert naming.clients_of(old) == tuple(NAMES)

@@ -71,7 +71,7 @@ class Kind(Enum):
     FINAL_NUMBERS = "the same, if the checkpoint lacks that trial, as a finished run's final state does"
     DIGEST = "the digest of a checkpoint or a sweep's run, as after an edit of `config.yaml`"
     VERSION = "the version of dsgd or PyTorch, since the checkpoint"
-    FAULT = "numbers that dsgd has corrected since, except the sampling and the loss that a folder keeps"
+    FAULT = "numbers that dsgd has corrected since, except the sampling, loss and assignment that a folder keeps"
     SHARDS = "a correction that gives the replicas other shards than in their checkpoint"
     UNRECORDED_ALGORITHM = "unknown: the folder has not recorded a registered algorithm's code"
     SALTED_DIGEST = "unknown: the folder's digest of a component differs in each process"

@@ -198,7 +198,7 @@ def _schedules(graphs: tuple[str, ...], rules: tuple[str, ...], n: int, seed: in
     for topology in (Topology(graph, n, rule, seed=seed) for graph, rule in product(graphs, rules)):
         if matrix := _matrix(topology):
             found.setdefault(matrix, topology)
-    return {(one.graph, one.weights): Static(one) for one in found.values()} | {ONE_PEER: OnePeerExponential(n)}
+    return {(str(one.graph), one.weights): Static(one) for one in found.values()} | {ONE_PEER: OnePeerExponential(n)}
 
 
 def report(settings: Settings, found: Results) -> Report:

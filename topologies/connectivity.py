@@ -2,30 +2,37 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import networkx as nx
 import numpy as np
 from scipy.sparse import csr_array
 
-from topologies.arguments import InputError
+from topologies.formats.named_edges import in_order
+from topologies.sizes import wrong_node_count
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 
-def hearing_pattern(graph: nx.Graph[int]) -> csr_array:
+def sorted_nodes(graph: nx.Graph[Any]) -> list[Any]:
+    """Return a graph's nodes in the order of the replicas."""
+    if set(graph) == set(range(len(graph))):
+        return [*range(len(graph))]
+    nodes = list(graph)
+    return [nodes[index] for index in in_order(nodes)]
+
+
+def hearing_pattern(graph: nx.Graph[Any]) -> csr_array:
     """Return the pattern (n, n) of a graph, float64: 1 at [i, j] if i receives from j, and 0 on the diagonal.
 
-    It is the transposed adjacency matrix. Raise ValueError unless the nodes are 0..n-1.
+    It is the transposed adjacency matrix. The nodes are in the order of their names.
     """
     n = graph.number_of_nodes()
-    if n == 0 or set(graph) != set(range(n)):
-        raise InputError(
-            "got a graph with other nodes than 0..n-1, n at least 1; expected these: relabel it with "
-            "networkx.convert_node_labels_to_integers"
-        )
-    sends = nx.to_scipy_sparse_array(graph, nodelist=range(n), weight=None, dtype=np.dtype(np.float64), format="coo")
+    if n == 0:
+        raise wrong_node_count(n)
+    nodes = sorted_nodes(graph)
+    sends = nx.to_scipy_sparse_array(graph, nodelist=nodes, weight=None, dtype=np.dtype(np.float64), format="coo")
     rows, columns = sends.coords
     between = rows != columns
     pattern = csr_array((np.ones(between.sum()), (columns[between], rows[between])), shape=(n, n))

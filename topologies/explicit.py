@@ -13,19 +13,21 @@ from scipy.sparse import csr_array, issparse
 
 from topologies.arguments import InputError, KnobError
 from topologies.column_stochastic import sums_in, with_exact_columns
+from topologies.custom_graph import CustomGraph, annotated_weights, read_annotations, write_annotations
+from topologies.formats.files import warn
 from topologies.formats.named_edges import NamedEdges
 from topologies.matrices import MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
 from topologies.sizes import check_size
 from topologies.stochasticity import Sums, check_mixing_matrix, square
 from topologies.topology import smallest_kind
-from topologies.weights import auto
+from topologies.weights import are_unequal, auto
 
 if TYPE_CHECKING:
     import numpy.typing as npt
 
 MOST_ENTRIES = 16_000  # nonzero weights that fit into a configuration
-MOST_CHARACTERS = 200_000  # of the annotations that fit beside them
+MOST_CHARACTERS = 200_000  # of the annotations with edge attributes that fit beside them
 
 
 @dataclass(frozen=True)
@@ -57,7 +59,7 @@ class Explicit:
         _matrix(self)
 
     @classmethod
-    def of(cls, given: nx.Graph[Any] | npt.ArrayLike) -> Explicit:
+    def of(cls, given: nx.Graph[Any] | CustomGraph | npt.ArrayLike) -> Explicit:
         """Create the schedule of a networkx graph, or of a mixing matrix W.
 
         Args:
@@ -65,14 +67,18 @@ class Explicit:
 
         Replicas are numbered in the order of the nodes' names: as numbers if all are whole numbers, else as text.
         """
-        annotations = ""
-        if isinstance(given, nx.Graph):
+        annotations, drops_attributes = "", False
+        if isinstance(given, CustomGraph):
+            csr, annotations = auto(given.numbered()), given.annotations
+        elif isinstance(given, nx.Graph):
             edges = NamedEdges.of(given)
             graph, names = edges.numbered(full=True)
-            named = {} if names == tuple(map(str, range(len(names)))) else {"names": names}
-            whole = {**named, "edges": table} if (table := edges.attributes()) else named
-            texts = (json.dumps(kept, separators=(",", ":")) for kept in (whole, named) if kept)
-            annotations = next((text for text in texts if len(text) <= MOST_CHARACTERS), "")
+            table = edges.attributes()
+            annotations = write_annotations(names, table)
+            if table and len(annotations) > MOST_CHARACTERS:
+                annotations, drops_attributes = write_annotations(names, []), True
+            elif not annotated_weights(annotations, len(names)):  # the table lacks a column without a plain number
+                drops_attributes = are_unequal(edges.weighted())
             csr = auto(graph)
         else:
             matrix: Any = given if issparse(given) else np.asarray(given)
@@ -85,7 +91,25 @@ class Explicit:
                 "give its path"
             )
         rows, columns, weights = (tuple(part.tolist()) for part in (*entries.coords, entries.data))
-        return cls(entries.shape[0], rows, columns, weights, annotations)
+        schedule = cls(entries.shape[0], rows, columns, weights, annotations)
+        if drops_attributes:
+            warn(
+                "topology: the graph's edge weights or attributes are too many or no positive numbers, and are "
+                "dropped; to keep them, give topology.weights together with the graph"
+            )
+        return schedule
+
+    def graph(self) -> CustomGraph | None:
+        """Return the graph whose weights `auto` are this W; None for any other matrix."""
+        names, table = read_annotations(self.annotations, self.n)
+        # A regular graph may have the same W as the directed one with both directions. Only that one lists both.
+        listed = {(row[0], row[1]) for row in table[1:] if row[0] != row[1]}
+        lists_both = any((tail, head) in listed for head, tail in listed)
+        for directed in (lists_both, not lists_both):
+            graph = CustomGraph.from_parts(zip(self.columns, self.rows, strict=True), directed, names, table)
+            if (auto(graph.numbered()) - _entries(self)).count_nonzero() == 0:
+                return graph
+        return None
 
     def annotation(self, key: str) -> list[Any]:
         """Return the nodes' "names", or the table of the attributes of the "edges"; empty if the graph had none."""
@@ -103,8 +127,12 @@ class Explicit:
         return _matrix(self)
 
 
+def _entries(spec: Explicit) -> csr_array:
+    return csr_array((np.array(spec.weights, np.float64), (spec.rows, spec.columns)), shape=(spec.n, spec.n))
+
+
 @lru_cache(maxsize=16)
 def _matrix(spec: Explicit) -> MixingMatrix:
-    csr = csr_array((np.array(spec.weights, np.float64), (spec.rows, spec.columns)), shape=(spec.n, spec.n))
+    csr = _entries(spec)
     check_mixing_matrix(csr, sums=sums_in(csr))
     return smallest_kind(Sparse(csr))

@@ -148,11 +148,11 @@ def lyapunov(A: np.ndarray, B: np.ndarray) -> np.ndarray:
     return X
 
 
-def facts(topology: Topology | nx.Graph[int], W: AnyMatrix | None = None, gamma: float = 0.99) -> dict[str, Any]:
+def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma: float = 0.99) -> dict[str, Any]:
     """Return the spectral properties that `dsgd topology show` prints, by name.
 
     Args:
-        topology: A `Topology`, or a networkx graph with nodes 0..n-1.
+        topology: A `Topology`, or a networkx graph.
         W: Its mixing matrix. For a networkx graph the default is that of the rule `auto`.
         gamma: The decay for `effective_neighbours`.
 
@@ -180,7 +180,7 @@ def facts(topology: Topology | nx.Graph[int], W: AnyMatrix | None = None, gamma:
     }
 
 
-def _parts(topology: Topology | nx.Graph[int], W: AnyMatrix | None) -> tuple[int, str, AnyMatrix]:
+def _parts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None) -> tuple[int, str, AnyMatrix]:
     if isinstance(topology, Topology):
         return topology.edge_count(), topology.weights_used(), topology.matrix() if W is None else W
     rule = rule_used("auto", topology) if W is None else "given"

@@ -18,6 +18,7 @@ from scipy.sparse import csr_array
 from topologies.arguments import KnobError, about, bad_value, check_name, whole_number
 from topologies.column_stochastic import sums_in, with_exact_columns
 from topologies.connectivity import component_names, components, hearing_pattern
+from topologies.custom_graph import CustomGraph, annotated_weights
 from topologies.formats.files import (
     EDGE_LISTS,
     GRAPH_FORMATS,
@@ -28,17 +29,23 @@ from topologies.formats.files import (
     matrix_from_file,
     named_graph_from_file,
     version,
+    weights_from_file,
 )
+from topologies.formats.named_edges import WEIGHT, WeightedEdge, shown
 from topologies.graphs import ALL_GRAPHS, Knob, build_graph, check_knobs
 from topologies.matrices import Identity, Mean, MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
 from topologies.sizes import check_size
 from topologies.stochasticity import Sums, check_mixing_matrix
-from topologies.weights import ALL_WEIGHTS, rule_used
+from topologies.weights import ALL_WEIGHTS, are_unequal, edge_weights, rule_used, weighted_matrix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
     from os import PathLike
+
+    NetworkxGraph = nx.Graph[Any]
+else:
+    NetworkxGraph = nx.Graph  # the fields' types are evaluated, and the class takes no subscript
 
 Built = TypeVar("Built")
 
@@ -52,7 +59,7 @@ class Topology:
     parameter.
 
     Args:
-        graph: A name in ALL_GRAPHS, such as "ring", or the path of a graph file.
+        graph: A name in ALL_GRAPHS, such as "ring", the path of a graph file, or a networkx graph, which is copied.
         n: The number of nodes, one for each replica.
         weights: A name in ALL_WEIGHTS, or the path of a matrix file. "auto" is Metropolis-Hastings; for a directed
             graph it is uniform, or push_sum if the degrees differ.
@@ -68,7 +75,7 @@ class Topology:
     topologies.arguments.KnobError: n: got 12; expected a power of two, 2^d for hypercube; ... 8 or 16
     """
 
-    graph: str
+    graph: str | CustomGraph | NetworkxGraph
     n: int
     weights: str = "auto"
     knobs: tuple[tuple[str, Knob], ...] = ()
@@ -78,17 +85,20 @@ class Topology:
     def __post_init__(self) -> None:
         object.__setattr__(self, "knobs", tuple(sorted(dict(self.knobs).items())))
         if isinstance(self.graph, nx.Graph):
-            raise KnobError("graph", "got a networkx graph; expected a name: use Explicit.of(graph) for a custom graph")
-        check_size(self.graph, self.n)
+            with about("graph"):
+                object.__setattr__(self, "graph", CustomGraph.of(self.graph))
+        if isinstance(self.graph, CustomGraph) and self.n != self.graph.nodes:
+            raise bad_value("n", self.n, f"{self.graph.nodes}, the nodes of the networkx graph")
+        check_size(str(self.graph), self.n)
         for name in ("n", "seed"):  # every format can write Python's integers, but not NumPy's
             object.__setattr__(self, name, whole_number(name, getattr(self, name)))
         if not is_file_name(self.weights):
             _check_name("weights", self.weights, ALL_WEIGHTS, MATRIX_FORMATS)
-        if not is_file_name(self.graph):
+        if not (isinstance(self.graph, CustomGraph | nx.Graph) or is_file_name(self.graph)):
             _check_name("graph", self.graph, ALL_GRAPHS, GRAPH_FORMATS)
             check_knobs(self.graph, dict(self.knobs))
         elif self.knobs:
-            raise bad_value("graph", dict(self.knobs), "no parameters for a graph file")
+            raise bad_value("graph", dict(self.knobs), "no parameters for a graph file or a networkx graph")
 
     @classmethod
     def from_file(cls, path: str | PathLike[str], **fields: Any) -> Topology:
@@ -102,15 +112,17 @@ class Topology:
         return _graph_object(self)
 
     def node_names(self, full: bool = False) -> tuple[str, ...]:
-        """Return the name of each replica's node in the graph file; without a file, the replicas' numbers.
+        """Return the name of each replica's node in a file or a networkx graph; otherwise the replicas' numbers.
 
         With `full` these are the names that a network's files use: not shortened, and labels in place of numbered ids.
         """
+        if isinstance(self.graph, CustomGraph):
+            return self.graph.names() if full else tuple(map(shown, self.graph.names()))
         return _read(self, full)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
 
     def files(self) -> tuple[Path, ...]:
         """Return the files of the graph and of the mixing matrix, if any."""
-        return tuple(Path(name) for name in (self.graph, self.weights) if is_file_name(name))
+        return tuple(Path(name) for name in (str(self.graph), self.weights) if is_file_name(name))
 
     def matrix(self) -> MixingMatrix:
         """Return the mixing matrix W (n, n).
@@ -151,7 +163,7 @@ def cached_by_content(build: Callable[[Topology], Built]) -> Callable[[Topology]
 
     @wraps(build)
     def latest(topology: Topology) -> Built:
-        named = ALL_GRAPHS.get(topology.graph), ALL_WEIGHTS.get(topology.weights)
+        named = ALL_GRAPHS.get(str(topology.graph)), ALL_WEIGHTS.get(topology.weights)
         return built(topology, (*named, *map(version, topology.files())))
 
     return latest
@@ -169,7 +181,7 @@ def _graph_object(topology: Topology) -> nx.Graph[int]:
             else "a connected graph"
         )
         hint = ""
-        if Path(topology.graph).suffix.lower() in EDGE_LISTS and [*map(len, parts)].count(2) == 1:
+        if Path(str(topology.graph)).suffix.lower() in EDGE_LISTS and [*map(len, parts)].count(2) == 1:
             hint = " (if the first line is a header, name its columns source and target)"
         raise KnobError(
             "graph",
@@ -181,7 +193,9 @@ def _graph_object(topology: Topology) -> nx.Graph[int]:
 
 
 def _build(topology: Topology) -> nx.Graph[int]:
-    graph = build_graph(topology.graph, topology.n, topology.seed, **dict(topology.knobs))
+    if isinstance(topology.graph, CustomGraph):
+        return topology.graph.numbered()
+    graph = build_graph(str(topology.graph), topology.n, topology.seed, **dict(topology.knobs))
     if set(graph) != set(range(topology.n)):
         raise bad_value("graph", topology.graph, f"a graph with the nodes 0 to {topology.n - 1} (n = {topology.n})")
     return graph
@@ -189,10 +203,11 @@ def _build(topology: Topology) -> nx.Graph[int]:
 
 def _read(topology: Topology, full: bool = False) -> tuple[nx.Graph[int], tuple[str, ...]]:
     """Return the graph in the topology's file, and the names of its nodes there."""
+    path = str(topology.graph)
     with about("graph"):
-        graph, names = _file_content(topology.graph, Path.cwd(), version(Path(topology.graph)), full)
+        graph, names = _file_content(path, Path.cwd(), version(Path(path)), full)
     if len(names) != topology.n:
-        if topology.allow_disconnected and (former := graph_with_header(Path(topology.graph), topology.n, full)):
+        if topology.allow_disconnected and (former := graph_with_header(Path(path), topology.n, full)):
             return former
         raise bad_value("n", topology.n, f"{len(names)}, the nodes in {topology.graph}")
     return graph, names
@@ -216,11 +231,28 @@ def _matrix(topology: Topology) -> MixingMatrix:
 
 def _weighted(graph: nx.Graph[int], topology: Topology) -> csr_array:
     rule = ALL_WEIGHTS.get(topology.weights)
+    if rule is edge_weights:
+        return weighted_matrix(graph, _weighted_edges(topology), topology.node_names())
     if rule and rule.__module__.startswith("topologies."):
         return rule(graph)
     csr = with_exact_columns(_exact(csr_array(rule(graph))) if rule else matrix_from_file(topology.weights))
     check_mixing_matrix(csr, graph, allow_disconnected=topology.allow_disconnected, sums=sums_in(csr))
     return csr
+
+
+def _weighted_edges(topology: Topology) -> list[WeightedEdge]:
+    """Return the edge weights. `graph_object` lacks those of a file, since they would change a custom rule's W."""
+    if isinstance(topology.graph, CustomGraph):
+        return annotated_weights(topology.graph.annotations, topology.n)
+    if is_file_name(topology.graph):
+        return weights_from_file(str(topology.graph))
+    return [] if topology.graph == "complete" else [*topology.graph_object().edges(data=WEIGHT)]
+
+
+@cached_by_content
+def has_unequal_weights(topology: Topology) -> bool:
+    """Return True if the graph has edge weights that differ."""
+    return are_unequal(_weighted_edges(topology))
 
 
 def _exact(csr: csr_array) -> csr_array:

@@ -7,18 +7,20 @@ these rules. They also work for disconnected graphs, which `Topology` refuses.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import math
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from scipy.sparse import csr_array, diags_array, eye_array
 
 from topologies.arguments import InputError, check_name
-from topologies.connectivity import entry_rows, hearing_pattern
+from topologies.connectivity import entry_rows, hearing_pattern, sorted_nodes
+from topologies.formats.named_edges import WEIGHT, WeightedEdge, shown
 from topologies.named_parts import table_of
 from topologies.optimal_weights import fastest_edge_weights
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     import networkx as nx
 
@@ -82,6 +84,76 @@ def push_sum(graph: nx.Graph[int]) -> csr_array:
     return W
 
 
+def edge_weights(graph: nx.Graph[Any]) -> csr_array:
+    """Mix more along edges with a larger attribute `weight`: Metropolis-Hastings weights of a weighted graph.
+
+    W[i, j] = a_ij / max(s_i, s_j), and the rest goes to the diagonal. Here a are the edge weights, and s_i is their sum
+    at node i plus their mean, which stands for a self-loop. This is the chain of Hastings 1970 with the proposal
+    a_ij / s_i and a uniform target. On a directed graph W[j, i] = a_ij / s_i over the edges that leave i, which in
+    general needs the algorithm push_sum. Only ratios count, and equal weights or none give the W of `auto`.
+    """
+    nodes = sorted_nodes(graph)
+    index = {node: place for place, node in enumerate(nodes)}
+    edges = [(index[head], index[tail], data.get(WEIGHT)) for head, tail, data in graph.edges(data=True)]
+    return weighted_matrix(graph, edges, nodes)
+
+
+def weighted_matrix(graph: nx.Graph[Any], edges: Sequence[WeightedEdge], names: Sequence[object]) -> csr_array:
+    """Return the W of `edge_weights` for weights that are given beside the graph. Errors use the nodes' `names`."""
+    if all(weight is None for i, j, weight in edges if i != j):
+        return auto(graph)
+    weights = _checked_weights(edges, graph.is_directed(), names)
+    pattern = hearing_pattern(graph)
+    receivers, senders = entry_rows(pattern), pattern.indices
+    links = [*zip(senders.tolist(), receivers.tolist(), strict=True)]
+    if weights.keys() != {*links}:
+        raise InputError("got weights of other edges than the graph has; expected one for each edge")
+    if not are_unequal(edges):
+        return auto(graph)
+
+    a = np.array([weights[link] for link in links])
+    a /= a.max()  # so that no sum overflows
+    sums = np.bincount(senders, a, len(graph))
+    degrees = np.bincount(senders, minlength=len(graph))
+    s = sums + sums / np.maximum(degrees, 1)
+    if not graph.is_directed():
+        return fill_diagonal(pattern, a / np.maximum(s[senders], s[receivers]))
+    sent = csr_array((a / s[senders], pattern.indices, pattern.indptr), shape=pattern.shape)
+    return csr_array(sent + diags_array(1 / (degrees + 1)))
+
+
+def are_unequal(edges: Sequence[WeightedEdge]) -> bool:
+    """Return True if the edges between different nodes do not all have the same weight."""
+    texts = {str(weight) for i, j, weight in edges if i != j}
+    return len({_positive(text) or text for text in texts}) > 1
+
+
+def _checked_weights(
+    edges: Sequence[WeightedEdge], directed: bool, names: Sequence[object]
+) -> dict[tuple[int, int], float]:
+    """Return the weight from each sender to each receiver. Raise InputError unless it is one positive number."""
+    weights: dict[tuple[int, int], float] = {}
+    for i, j, given in edges:
+        if i == j:
+            continue
+        weight = _positive(given)
+        if weight is None or weights.setdefault((i, j), weight) != weight:
+            got = "no weight" if given is None else f"the weight {shown(given)}"
+            wanted = f"{weights[i, j]}, as on its duplicate" if weight else "a finite number above 0 on every edge"
+            raise InputError(f"got {got} on the edge from {shown(names[i])} to {shown(names[j])}; expected {wanted}")
+        if not directed:
+            weights[j, i] = weight
+    return weights
+
+
+def _positive(weight: object) -> float | None:
+    try:
+        number = float(str(weight))  # by its digits, so that a float32 gives the same W as it does in a file
+    except ValueError:
+        return None
+    return number if 0 < number < math.inf else None
+
+
 def auto(graph: nx.Graph[int]) -> csr_array:
     """Use `metropolis_hastings` for undirected graphs, `uniform` for regular directed ones, and else `push_sum`."""
     name = rule_used("auto", graph)
@@ -89,7 +161,8 @@ def auto(graph: nx.Graph[int]) -> csr_array:
 
 
 _WEIGHTS: dict[str, Callable[[nx.Graph[int]], csr_array]] = {
-    rule.__name__: rule for rule in (auto, metropolis_hastings, uniform, max_degree, lazy, fdla, fmmc, push_sum)
+    rule.__name__: rule
+    for rule in (auto, metropolis_hastings, uniform, max_degree, lazy, fdla, fmmc, push_sum, edge_weights)
 }
 ALL_WEIGHTS = table_of(_WEIGHTS, released="auto metropolis_hastings uniform max_degree lazy fdla fmmc")
 WEIGHTS = ALL_WEIGHTS.maps[0]

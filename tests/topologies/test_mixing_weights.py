@@ -25,7 +25,7 @@ def is_regular(graph):
 
 
 def sums_by(graph, rule):
-    pushes = rule == "push_sum" or (rule == "auto" and graph.is_directed())
+    pushes = rule == "push_sum" or (rule in ("auto", "edge_weights") and graph.is_directed())
     return "columns" if pushes and not is_regular(graph) else "both"
 
 
@@ -33,7 +33,7 @@ CASES = [(g, r) for g in ALL_GRAPHS for r in ALL_WEIGHTS if accepted(build_graph
 
 
 def test_most_pairs_are_accepted():
-    assert len(CASES) == 14 * 7 + 3 * 2 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
+    assert len(CASES) == 14 * 8 + 3 * 3 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
 
 
 @pytest.mark.slow
@@ -156,9 +156,8 @@ def test_optimal_weights_without_cvxpy_name_the_extra(monkeypatch):
         ALL_WEIGHTS["fmmc"](build_graph("ring", 5))
 
 
-def test_nodes_must_be_numbered():
-    with pytest.raises(ValueError, match=r"got a graph with other nodes than 0\.\.n-1, n at"):
-        ALL_WEIGHTS["auto"](nx.Graph([("a", "b")]))
+def test_named_nodes_are_sorted():
+    assert (ALL_WEIGHTS["auto"](nx.path_graph("bac")) != ALL_WEIGHTS["auto"](nx.star_graph(2))).nnz == 0
 
 
 def test_self_loops_and_parallel_edges_do_not_count():

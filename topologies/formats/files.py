@@ -1,7 +1,7 @@
 """Read graph files and mixing matrix files, in the format that the ending names.
 
 Nodes become 0..n-1 in the order of their names: as numbers if all are whole numbers, else as text (n10 before n2).
-Self-loops, parallel edges and edge weights are ignored. An edge a -> b means that a sends to b. Errors begin with the
+Self-loops and parallel edges are ignored. An edge a -> b means that a sends to b. Errors begin with the
 file's name: FileNotFoundError for a missing file, else ValueError.
 """
 
@@ -12,6 +12,7 @@ import json
 import re
 import warnings
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,9 +31,10 @@ from topologies.formats.graph_formats import (
     read_json_graph,
 )
 from topologies.formats.matrix_files import read_array, read_columns, read_matrix_market, read_rows, square
-from topologies.formats.named_edges import NamedEdges, spelled_alike
+from topologies.formats.named_edges import NamedEdges, WeightedEdge, spelled_alike
 from topologies.formats.pajek import read_pajek
 from topologies.formats.texts import read_text
+from topologies.formats.weight_columns import weight_column
 from topologies.formats.written_digits import without_rounding
 from topologies.rounding import with_exact_sums
 
@@ -107,6 +109,16 @@ def named_graph_from_file(path: str | PathLike[str], full: bool = False) -> tupl
             "spell it in one way"
         )
     return numbered
+
+
+def weights_from_file(path: str) -> list[WeightedEdge]:
+    """Return the edges of `graph_from_file` with their weights; none if the file has no weights."""
+    file = readable(path, GRAPH_FORMATS)
+    with named(file):
+        edges = GRAPH_FORMATS[file.suffix.lower()](file)
+        if file.suffix.lower() in EDGE_LISTS:
+            edges = replace(edges, weights=weight_column(read_text(file), edges))
+    return edges.weighted()
 
 
 def graph_with_header(file: Path, n: int, full: bool) -> tuple[nx.Graph[int], tuple[str, ...]] | None:

@@ -6,6 +6,7 @@ An edge a -> b means that a sends to b.
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import networkx as nx
@@ -15,7 +16,7 @@ from scipy.sparse import csr_array
 from topologies.arguments import InputError
 from topologies.connectivity import entry_rows
 from topologies.formats.matrix_files import read_array, read_matrix_market, square
-from topologies.formats.named_edges import NamedEdges, shown
+from topologies.formats.named_edges import WEIGHT, NamedEdges, shown
 from topologies.formats.texts import first_line, read_json, read_text
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
@@ -63,7 +64,7 @@ def read_adjacency_array(file: Path) -> NamedEdges:
 
 
 def read_adjacency_market(file: Path) -> NamedEdges:
-    """Read an adjacency matrix from a Matrix Market file; the weights of edges are ignored."""
+    """Read an adjacency matrix from a Matrix Market file; its entries are the edge weights."""
     entries = csr_array(square(read_matrix_market(file)))
     entries.eliminate_zeros()
     if (entries.data != 1).any() and np.allclose(entries.sum(axis=1), 1):
@@ -71,7 +72,7 @@ def read_adjacency_market(file: Path) -> NamedEdges:
             "got rows that sum to 1, as those of a mixing matrix; expected an adjacency matrix: a mixing matrix goes "
             "to weights"
         )
-    return _adjacent(entries)
+    return replace(_adjacent(entries), weights=entries.data)
 
 
 def read_json_graph(file: Path) -> NamedEdges:
@@ -89,6 +90,7 @@ def read_json_graph(file: Path) -> NamedEdges:
             if "adjacency" in data:
                 rows = zip(data["nodes"], data["adjacency"], strict=True)
                 ends = [(node["id"], neighbour["id"]) for node, row in rows for neighbour in row]
+                edges = [{WEIGHT: neighbour.get(WEIGHT)} for row in data["adjacency"] for neighbour in row]
             else:
                 edges = data["edges" if "edges" in data else "links"]
                 ends = [(edge["source"], edge["target"]) for edge in edges]

@@ -18,6 +18,9 @@ from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 if TYPE_CHECKING:
     from collections.abc import Hashable, Mapping, Sequence
 
+WeightedEdge = tuple[int, int, Any]  # sender, receiver, and the weight as it was given; None if it is missing
+
+WEIGHT = "weight"  # the edge attribute, as in networkx
 LONGEST_NAME = 40
 PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
 
@@ -27,7 +30,8 @@ class NamedEdges:
     """The nodes of a file in its order, and its edges as pairs of their indices, shape (m, 2).
 
     `labels` are shown in place of the names if a file has both. `data` has the attributes of each edge, if any.
-    `full_names` are those by which other files know the nodes, if they are neither of the two.
+    `full_names` are those by which other files know the nodes, if they are neither of the two. `weights` has the
+    weight of each edge in a format without attributes.
     """
 
     names: Sequence[Hashable]
@@ -36,6 +40,7 @@ class NamedEdges:
     labels: Sequence[object] = ()
     data: Sequence[Mapping[str, Any]] = ()
     full_names: Sequence[object] = ()
+    weights: Sequence[object] | np.ndarray = ()
 
     @classmethod
     def of(cls, graph: nx.Graph[Any], labeled: bool = False) -> NamedEdges:
@@ -70,10 +75,23 @@ class NamedEdges:
         called = self.labels or self.names
         return graph, tuple(str((self.full_names or called)[i]) if full else shown(called[i]) for i in order)
 
-    def attributes(self) -> list[list[str]]:
-        """Return a table with a header and a row per edge: its two nodes, and the attributes that hold numbers."""
+    def weighted(self) -> list[WeightedEdge]:
+        """Return the edges between the nodes of `numbered` with their weights; none if no edge has a weight."""
+        weights = [*self.weights] or [edge.get(WEIGHT) for edge in self.data]
+        if all(weight is None for weight in weights):
+            return []
+        pairs = np.argsort(in_order(self.names))[self.pairs].tolist()
+        return [(i, j, weight) for (i, j), weight in zip(pairs, weights, strict=True)]
+
+    def attributes(self, also: str | None = None) -> list[list[str]]:
+        """Return a table with a header and a row per edge: its two nodes, and the attributes that hold numbers.
+
+        The attribute `also` is kept whatever it holds.
+        """
         called, data = self.full_names or self.labels or self.names, self.data
         keys = [*dict.fromkeys(key for edge in data for key, value in edge.items() if str(value)[:1].isdigit())]
+        if also and also not in keys and any(also in edge for edge in data):
+            keys.append(also)
         if not keys:
             return []
         edges = zip(self.pairs, data, strict=True)

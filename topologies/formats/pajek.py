@@ -11,7 +11,8 @@ import re
 import numpy as np
 
 from topologies.arguments import InputError
-from topologies.formats.named_edges import NamedEdges, shown, tell_apart
+from topologies.formats.edge_lists import DATA
+from topologies.formats.named_edges import NamedEdges, WeightedEdge, shown, tell_apart
 from topologies.sizes import MAX_NODES
 
 VERTEX = re.compile(r'\s*([0-9]+)\s*(?:"([^"]*)"|(\S*))')
@@ -28,7 +29,9 @@ EXPECTED = {
 def read_pajek(text: str) -> NamedEdges:
     """Read the graph in a text, with vertices in the order of their numbers; it is directed if it has arcs."""
     labels: list[str] = []
-    edges, arcs, entries = list[tuple[int, int]](), list[tuple[int, int]](), set[tuple[int, int]]()
+    edges: list[WeightedEdge] = []
+    arcs: list[WeightedEdge] = []
+    entries: dict[tuple[int, int], str] = {}
     section, row = "", 0
     for number, line in enumerate(text.splitlines(), start=1):
         words = line.split()
@@ -45,20 +48,27 @@ def read_pajek(text: str) -> NamedEdges:
                 labels[_index(vertex, labels)] = quoted or plain or vertex
             elif section == "*matrix":
                 row += 1
-                entries |= {
-                    (_index(row, labels), _index(i, labels)) for i, entry in enumerate(words, 1) if float(entry)
-                }
+                for i, entry in enumerate(words, 1):
+                    if float(entry):
+                        entries[_index(row, labels), _index(i, labels)] = entry
             elif section in EXPECTED:
                 tails = words[1:] if section.endswith("list") else [words[1]]
-                pairs = [(_index(words[0], labels), _index(tail, labels)) for tail in tails]
+                has_weight = len(words) > len(tails) + 1 and DATA.fullmatch(words[2])
+                weight = words[2] if has_weight else "1"  # Pajek's default
+                pairs = [(_index(words[0], labels), _index(tail, labels), weight) for tail in tails]
                 (arcs if section.startswith("*arcs") else edges).extend(pairs)
         except (IndexError, ValueError):
             expected = EXPECTED.get(section, "a section of a Pajek network")
             raise InputError(f"line {number}: got {shown(line.strip())!r}; expected {expected}") from None
-    (edges if entries == {(tail, head) for head, tail in entries} else arcs).extend(sorted(entries))
-    both_ways = [(tail, head) for head, tail in edges] if arcs else []
-    ends = np.array([*edges, *both_ways, *arcs], dtype=np.int64).reshape(-1, 2)
-    return NamedEdges(range(1, len(labels) + 1), ends, bool(arcs), labels if tell_apart(labels) else ())
+    is_symmetric = entries.keys() == {(tail, head) for head, tail in entries}
+    (edges if is_symmetric else arcs).extend((*pair, entries[pair]) for pair in sorted(entries))
+    both_ways = [(tail, head, weight) for head, tail, weight in edges] if arcs else []
+    links = [*edges, *both_ways, *arcs]
+    ends = np.array([link[:2] for link in links], dtype=np.int64).reshape(-1, 2)
+    weights = [link[2] for link in links]
+    return NamedEdges(
+        range(1, len(labels) + 1), ends, bool(arcs), labels if tell_apart(labels) else (), weights=weights
+    )
 
 
 def _numbered(n: int) -> list[str]:

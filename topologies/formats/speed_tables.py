@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from topologies.arguments import InputError, KnobError, bad_value
+from topologies.custom_graph import CustomGraph
 from topologies.explicit import Explicit
 from topologies.formats.edge_lists import gathered
 from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable
@@ -148,17 +149,19 @@ def edge_rows(schedule: Schedule | None) -> tuple[Any, bool]:
     """Return `read_rows` for the edge attributes of a schedule's graph. Raise InputError if it has none."""
     inner = schedule and gossips(schedule, 0)[1]
     rows, decimal_comma = inner.annotation("edges") if isinstance(inner, Explicit) else [], False
-    if inner and (topology := topology_of(inner)) and is_file_name(topology.graph):
+    if inner and (topology := topology_of(inner)):
         rows, decimal_comma = _graph_rows(topology)
     if not link_ends(rows):
-        wanted = "a table with a header, GML, GraphML, node-link JSON, or a networkx graph (a large one as a file)"
+        wanted = "a table with a header, GML, GraphML, node-link JSON, or a networkx graph (a large one in a Topology)"
         raise InputError(f"got edges for a graph without edge attributes; expected them in {wanted}")
     return rows, decimal_comma
 
 
 @cached_by_content
 def _graph_rows(topology: Topology) -> tuple[Any, bool]:
-    return read_rows(topology.graph)
+    if isinstance(topology.graph, CustomGraph):
+        return topology.graph.attributes(), False
+    return read_rows(str(topology.graph)) if is_file_name(topology.graph) else ([], False)
 
 
 def link_ends(rows: Any) -> list[int]:

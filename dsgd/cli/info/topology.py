@@ -53,7 +53,7 @@ def facts(topology: topologies.Topology) -> dict[str, Any]:
     except REFUSALS as error:
         raise blame_topology(error, "topology") from None
     if is_file_name(topology.graph):
-        _tell_doubt(Path(topology.graph))
+        _tell_doubt(Path(str(topology.graph)))
         found["directed"] = topology.graph_object().is_directed()
     return found if names == tuple(map(str, range(topology.n))) else found | {"nodes": list(names)}
 

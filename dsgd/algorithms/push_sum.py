@@ -41,7 +41,7 @@ EDGE_LISTS = (".edgelist", ".edges", ".adjlist", ".csv", ".tsv")  # files whose 
 
 
 def _may_lack_directions(topology: Topology) -> bool:
-    return PurePath(topology.graph).suffix.lower() in EDGE_LISTS and not topology.graph_object().is_directed()
+    return PurePath(str(topology.graph)).suffix.lower() in EDGE_LISTS and not topology.graph_object().is_directed()
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,7 @@ from dsgd.config.short_forms import yielding_to
 from dsgd.config.sweeps import key_of
 from dsgd.errors import InputError, UnknownKey, cut, one_line
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
+from dsgd.training.settings.changed_topology import overridden_topology
 from dsgd.training.settings.dotted_keys import BARE as BARE
 from dsgd.training.settings.dotted_keys import mapping_at, with_value
 from dsgd.training.settings.length import LENGTHS
@@ -27,6 +28,12 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
     for key, rival in permutations(LENGTHS, 2):
         if key in overridden and rival not in overridden and result.get(key) is not None:
             result.pop(rival, None)
+    if "topology" in result and "topology" not in overridden:
+        try:
+            result["topology"] = overridden_topology(config.get("topology"), result["topology"])
+        except ValueError as error:
+            result["topology"] = config["topology"]
+            problems.append(str(error))
     return result, problems
 
 

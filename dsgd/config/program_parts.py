@@ -10,6 +10,7 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from dsgd.recording.job import BESIDE_RUN
+from dsgd.training.settings.graph_objects import is_stored_graph
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.settings.run_fields import LISTS
 from dsgd.training.settings.twins import ALL_TWINS
@@ -35,7 +36,7 @@ def _is_own(key: str, value: Any) -> bool:
         return any(_is_own(key, item) for item in value if isinstance(item, Mapping))
     if isinstance(value, str):
         return key in KIND_AT and not _is_known(key, value, ())
-    if not isinstance(value, Mapping):
+    if not isinstance(value, Mapping) or is_stored_graph(value):
         return False
     if isinstance(name := value.get("name"), str) and not _is_known(key, name, value):
         return True

@@ -128,7 +128,7 @@ def _graph_of(schedule: Schedule, with_edges: bool = True) -> tuple[nx.Graph[int
         graph.add_edges_from(_heard_in_a_period(Static(topology)))  # a matrix may use an edge one way, or not at all
     elif with_edges and topology:
         graph = topology.graph_object()
-    name = topology.graph if topology else _name(schedule)
+    name = str(topology.graph) if topology else _name(schedule)
     return graph, name if topology else "circle", f"{one_line(name)}, n = {schedule.n}"
 
 

@@ -18,7 +18,10 @@ LONGEST = 24  # characters of a value; a longer one, such as a matrix, is named 
 AGGREGATION = "aggregation"
 TOGETHER = "parts"  # the parameter of links that act together
 GRAPH, SCHEDULE = "topology.graph.name", "topology.schedule"
-MATRIX = tuple(f"{SCHEDULE}.{name}" for name in ("rows", "columns", "weights"))  # of a networkx graph or an array
+# The settings that hold a networkx graph or an array
+ENTRIES = re.compile(
+    r"topology\.(graph\.(edge_list|annotations)|schedule(\.inner)*\.(rows|columns|weights|annotations))"
+)
 DIGITS = 8  # of a digest in a name
 DIGEST = re.compile(r"(?<= )([0-9a-f]{8}$|\([0-9a-f]{8}\))")
 # Only some schedules have these settings. At their defaults they would fill a legend, and tell nothing.
@@ -58,22 +61,36 @@ def _with_named_objects(
     if digests := found.pop("model.sha256", None):
         found["model.name"] = _told_apart([_at(config, "model.name") for config in configs], digests)
 
-    with_matrix = [config for config in configs if any(_at(config, name) for name in MATRIX)]
-    is_explicit = all(_at(config, f"{SCHEDULE}.name") == "explicit" for config in with_matrix)
-    if is_explicit and found.keys() & MATRIX:
-        names, digests = zip(*map(_graph_in, configs), strict=True)
-        found = {name: values for name, values in found.items() if name not in MATRIX}
-        found[GRAPH] = _told_apart(names, digests)
+    graphs = [*map(_graph_in, configs)]
+    held = {path for _, entries in graphs for path in entries}
+    # A user's graph or schedule may have a parameter of such a name.
+    for config, (_, entries) in zip(configs, graphs, strict=True):
+        held -= {path for path in held if not entries and _at(config, path) is not None}
+    if found.keys() & held:
+        found = {name: values for name, values in found.items() if name not in held}
+        found[GRAPH] = _told_apart([name for name, _ in graphs], [_digest(entries) for _, entries in graphs])
     return found
 
 
-def _graph_in(config: Mapping[str, Any]) -> tuple[str | None, str | None]:
-    """Return the name of a run's graph, and the digest of its matrix if it was given as one."""
-    rows, columns, weights = (_at(config, name) for name in MATRIX)
-    if not (isinstance(rows, list) and isinstance(columns, list)):
-        return _at(config, GRAPH), None
+def _graph_in(config: Mapping[str, Any]) -> tuple[str | None, dict[str, Any]]:
+    """Return the name of a run's graph, and the settings that hold it if it was given as an object."""
+    if isinstance(text := _at(config, "topology.graph.edge_list"), str):
+        paths = [f"topology.graph.{name}" for name in ("nodes", "edge_list", "directed", "annotations")]
+        return f"{text.count('-')} edges", {path: _at(config, path) for path in paths}
+    schedule = SCHEDULE
+    while _at(config, f"{schedule}.inner"):
+        schedule += ".inner"
+    paths = [f"{schedule}.{name}" for name in ("rows", "columns", "weights", "annotations")]
+    rows, columns = (_at(config, path) for path in paths[:2])
+    if not (_at(config, f"{schedule}.name") == "explicit" and isinstance(rows, list) and isinstance(columns, list)):
+        return _at(config, GRAPH), {}
     edges = {frozenset(pair) for pair in zip(rows, columns, strict=False) if pair[0] != pair[1]}
-    return f"{len(edges)} edges", hashlib.sha256(repr((rows, columns, weights)).encode()).hexdigest()
+    return f"{len(edges)} edges", {path: _at(config, path) for path in paths}
+
+
+def _digest(entries: Mapping[str, Any]) -> str | None:
+    values = tuple(value for value in entries.values() if value is not None)
+    return hashlib.sha256(repr(values).encode()).hexdigest() if values else None
 
 
 def _told_apart(names: Sequence[str | None], digests: Sequence[str | None]) -> list[str | None]:
@@ -85,7 +102,7 @@ def _told_apart(names: Sequence[str | None], digests: Sequence[str | None]) -> l
 
 def is_opaque(path: str) -> bool:
     """Return True for a setting that tells a reader nothing: a digest, or the entries of a matrix."""
-    return path in MATRIX or path.endswith("sha256")
+    return bool(ENTRIES.fullmatch(path)) or path.endswith("sha256")
 
 
 def heading(name: str, path: str) -> str:

@@ -18,6 +18,7 @@ from dsgd.training import modifiers
 from dsgd.training.settings.registry import PARTS, name_of
 from dsgd.training.spec import is_baseline
 from topologies import Explicit, Periodic, PostLocal, Static
+from topologies.custom_graph import CustomGraph
 from topologies.schedules import gossips, topology_of
 
 if TYPE_CHECKING:
@@ -130,12 +131,14 @@ def _graph(schedule: Any) -> Named:
         return f"{name} with less gossip later", parameters | later
     if isinstance(schedule, Explicit):
         edges = {frozenset(edge) for edge in zip(schedule.rows, schedule.columns, strict=True) if edge[0] != edge[1]}
-        return "own graph", {"edges": (len(edges), MISSING)}
+        return "own graph", {"edges": (len(edges), MISSING), "weights": ("auto", "auto")}
     if (topology := topology_of(schedule)) is None:
         name, parameters = _part(schedule)
         return name, {key: value for key, value in parameters.items() if key != "n"}
-    name = PurePath(topology.graph).name
+    name = PurePath(str(topology.graph)).name
     parameters = {key: (value, MISSING) for key, value in topology.knobs} | {"weights": (topology.weights, "auto")}
+    if isinstance(topology.graph, CustomGraph):
+        name, parameters = "own graph", {"edges": (topology.edge_count(), MISSING)} | parameters
     return name if isinstance(schedule, Static) else f"{name_of(schedule)} on {name}", parameters
 
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import networkx as nx
 import pytest
 import torch
 
@@ -123,10 +124,16 @@ class TestNumbers:
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):
         compared(four_actors, combined(small, algorithm, schedule, gradient), count)
 
-    def test_on_a_random_directed_graph_the_numbers_are_the_local_ones(self, four_actors, small):
-        compared(
-            four_actors, small(topology={"n": 5, "schedule": {"name": "epidemic_local", "neighbours": 1}}, steps=8), 4
-        )
+    @pytest.mark.parametrize(
+        "topology",
+        [
+            {"n": 5, "schedule": {"name": "epidemic_local", "neighbours": 1}},
+            {"graph": nx.path_graph("caebd"), "weights": "lazy", "schedule": "permuted"},
+        ],
+        ids=["directed", "networkx"],
+    )
+    def test_on_a_random_graph_the_numbers_are_the_local_ones(self, four_actors, small, topology):
+        compared(four_actors, small(topology=topology, steps=8), 4)
 
     def test_with_failing_links_and_packed_messages_the_numbers_are_the_local_ones(self, four_actors, small):
         compared(four_actors, small(n=5, steps=8, **FAILING), 4)

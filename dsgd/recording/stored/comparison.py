@@ -45,6 +45,7 @@ ABSENT = "nothing"
 OWN = " and own parts "  # in a checkpoint, between the versions and the digest of the user's files
 # The parts of dsgd's own wrapper around `--model`, which differ between versions, and say nothing of the user's model
 OF_WRAPPER = re.compile(r"build\(\)\.(filled(\[\d+\])?|knobs\[\d+\]\[2\]\.hash)")
+GRAPH_ENTRIES = re.compile(r"topology\.(graph\.edge_list|schedule(\.inner)*\.(rows|columns|weights))")
 
 
 class Kind(Enum):
@@ -99,7 +100,7 @@ class Difference:
         if ABSENT in (self.then, self.now):
             return f"{self.place} is {'new' if self.then == ABSENT else 'missing'}"
         is_hashed = any(str(value).startswith((HASHED, UNREADABLE)) for value in (self.then, self.now))
-        if is_hashed or self.place.endswith((".sha256", ".annotations")):
+        if is_hashed or self.place.endswith((".sha256", ".annotations")) or GRAPH_ENTRIES.fullmatch(self.place):
             return f"{self.place.removesuffix('.sha256')} differs"
         return f"{self.place} is {self.now} instead of {self.then}"
 

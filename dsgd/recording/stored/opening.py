@@ -45,6 +45,7 @@ from dsgd.training.provenance.stored_configs import completed, completed_part
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
+from dsgd.training.settings.changed_topology import with_comparable_graphs
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
 
@@ -294,7 +295,8 @@ def comparable_records(records: Sequence[Record]) -> list[Record]:
         if "backend" in config:
             config["backend"] = completed_part(config["backend"], BACKENDS)
         comparable.append(replace(record, config=completed(config)))
-    return comparable
+    configs = with_comparable_graphs([record.config for record in comparable])
+    return [replace(record, config=config) for record, config in zip(comparable, configs, strict=True)]
 
 
 def mixes_losses(records: Sequence[Record]) -> bool:

@@ -157,7 +157,9 @@ def _modules(value: Any) -> Iterator[str]:
         if home and home.partition(".")[0] not in (*OURS, "torch"):
             yield home
     elif is_dataclass(value):
-        named = (ALL_GRAPHS.get(value.graph), ALL_WEIGHTS.get(value.weights)) if isinstance(value, Topology) else ()
+        named = (
+            (ALL_GRAPHS.get(str(value.graph)), ALL_WEIGHTS.get(value.weights)) if isinstance(value, Topology) else ()
+        )
         for defined in (type(value), *filter(None, named)):
             if defined.__module__.partition(".")[0] not in OURS:
                 yield defined.__module__

@@ -82,7 +82,7 @@ def _within(place: str, value: Any) -> Iterator[OwnPart]:
     elif is_dataclass(value):
         shown = {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
         if isinstance(value, Topology):
-            named = {"graph": ALL_GRAPHS.get(value.graph), "weights": ALL_WEIGHTS.get(value.weights)}
+            named = {"graph": ALL_GRAPHS.get(str(value.graph)), "weights": ALL_WEIGHTS.get(value.weights)}
             shown |= {name: function for name, function in named.items() if function and not _is_ours(function)}
         for name, item in shown.items():
             yield from _within(f"{place}.{name}", item)

@@ -11,11 +11,13 @@ from dsgd.declarations import declared
 from dsgd.training.recipe.learning_rates import WARMUP_PARAMETERS, Warmup
 from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.settings.early_stopping import EarlyStopping
+from dsgd.training.settings.graph_objects import stored_graph
 from dsgd.training.settings.length import COPIED
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.traits import FileTraits
 from dsgd.training.settings.twins import twin_name
 from topologies import Explicit, Periodic, PostLocal, Topology
+from topologies.custom_graph import CustomGraph
 from topologies.schedules import topology_of
 
 
@@ -85,6 +87,8 @@ def _describe_graph(topology: Topology | None) -> dict[str, Any]:
     if topology is None:
         return {}
     graph = {"name": topology.graph, **dict(topology.knobs), "seed": topology.seed}
+    if isinstance(topology.graph, CustomGraph):
+        graph = stored_graph(topology.graph) | {"seed": topology.seed}
     return {"graph": graph, "weights": topology.weights, "allow_disconnected": topology.allow_disconnected}
 
 

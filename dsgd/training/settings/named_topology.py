@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import dotted
+from dsgd.training.settings.graph_objects import GRAPH_OBJECTS, default_schedule, is_stored_graph, node_count
 from dsgd.training.settings.parts import built, knob_readers, named, plain
 from dsgd.training.settings.problems import (
     REFUSALS,
@@ -19,8 +20,9 @@ from dsgd.training.settings.problems import (
     refuse_key,
     refused,
 )
-from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, Topology, knobs_of
+from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, Static, Topology, knobs_of
 from topologies.arguments import knob_of
+from topologies.custom_graph import CustomGraph
 from topologies.formats.files import GRAPH_FORMATS, MATRIX_FORMATS, check_ending, is_file_name
 from topologies.sizes import check_size
 
@@ -69,16 +71,17 @@ def _innermost(given: Any, path: str) -> type[Any]:
 
 
 def _schedule(ground: Mapping[str, Any], given: Any, path: str) -> Any:
-    """Create a schedule on the topology, or of the size n, in `ground`."""
+    """Create a schedule on the topology, or of the size n, in `ground`, which may also create the static one."""
     name, knobs = named(ALL_SCHEDULES, "static", given, path)
     names = _names(ALL_SCHEDULES[name])
     inner = {"inner": knobs.get("inner", {})} if "inner" in names else {}
     fixed = {key: value for key, value in ground.items() if key in names}
-    return built(ALL_SCHEDULES[name], knobs | inner, path, {"inner": partial(_schedule, ground)}, fixed)
+    schedule = built(ALL_SCHEDULES[name], knobs | inner, path, {"inner": partial(_schedule, ground)}, fixed)
+    return ground["static"]() if type(schedule) is Static and "static" in ground else schedule
 
 
 def _graph(given: Mapping[str, Any], path: str) -> dict[str, Any]:
-    """Read the topology: a named graph or a graph file, its parameters, and the weights."""
+    """Read the topology: a named graph, a graph file or a graph object, its parameters, and the weights."""
     beside = {key: value for key, value in given.items() if key != "graph"}
     elsewhere = ("graph", "knobs", "seed", *(() if "n" in beside else ("n",)))
     values = collected(
@@ -89,11 +92,24 @@ def _graph(given: Mapping[str, Any], path: str) -> dict[str, Any]:
             ),
         }
     )
-    return {"topology": _topology(path, **values["graph"], **values["beside"])}
+    topology = _topology(path, **values["graph"], **values["beside"])
+    has_defaults = topology.weights == DEFAULT.weights and not topology.allow_disconnected
+    if has_defaults and isinstance(given.get("graph"), GRAPH_OBJECTS):
+        return {"topology": topology, "static": partial(_default_schedule, given["graph"], path)}
+    return {"topology": topology}
+
+
+def _default_schedule(graph: Any, path: str) -> Schedule:
+    try:
+        return default_schedule(graph)
+    except REFUSALS as error:
+        raise blame_topology(error, path) from None
 
 
 def _topology(path: str, **values: Any) -> Topology:
-    """Create the topology. The default n is that of the file, if there is one."""
+    """Create the topology. The default n is that of the file or the graph object, if there is one."""
+    if isinstance(values["graph"], GRAPH_OBJECTS):
+        values.setdefault("n", node_count(values["graph"]))
     try:
         if "n" not in values and is_file_name(values["graph"]):
             return Topology.from_file(values["graph"], **{k: v for k, v in values.items() if k != "graph"})
@@ -105,9 +121,12 @@ def _topology(path: str, **values: Any) -> Topology:
 def _graph_and_knobs(given: Any, path: str) -> dict[str, Any]:
     own = dict(given) if isinstance(given, Mapping) else {"name": given}
     name, seed = own.pop("name", DEFAULT.graph), own.pop("seed", 0)
-    if not is_file_name(name):
+    known: tuple[str, ...] = ()
+    if is_stored_graph(given):
+        name, own = built(CustomGraph, own, path), {}
+    elif not (is_file_name(name) or isinstance(name, GRAPH_OBJECTS)):
         name = _choice(ALL_GRAPHS, GRAPH_FORMATS, name, path)
-    known = () if is_file_name(name) else (*knobs_of(name), "seed")
+        known = (*knobs_of(name), "seed")
     knobs = {key: partial(_number, known, value, dotted(path, str(key))) for key, value in own.items()}
     return collected(
         {

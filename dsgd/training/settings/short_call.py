@@ -15,6 +15,7 @@ from dsgd.training.settings.changed_topology import STATIC, topology_mapping
 from dsgd.training.settings.parameters import is_default, mapping_of, parameters_of, without
 from dsgd.training.settings.parts import PLAIN
 from dsgd.training.settings.user_arguments import BoundData
+from topologies.custom_graph import CustomGraph
 
 MOST_ITEMS = 12  # of a list
 USUAL = {"task": "'digits'", "topology": "'ring'", "n": "16", "learning_rate": "'constant'", "lr": "0.1"}
@@ -55,11 +56,13 @@ def _topology(schedule: Any) -> Any:
     if mapping["schedule"] == STATIC:
         del mapping["schedule"]
     first, *others = mapping.values()
-    is_bare = len(first) == 1 or first["name"] == "explicit"
+    is_bare = isinstance(first, CustomGraph) or len(first) == 1 or first["name"] == "explicit"
     return first if is_bare and not others else mapping
 
 
 def _source(value: Any) -> str:
+    if isinstance(value, CustomGraph):
+        return f"<{value}>"
     if isinstance(value, Mapping):
         if value.get("name") == "explicit" and "rows" in value:
             edges = {frozenset(pair) for pair in zip(value["rows"], value["columns"], strict=True)}

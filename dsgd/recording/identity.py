@@ -26,10 +26,10 @@ from dsgd.introspection.digests import HASHED, read
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
+from dsgd.storage.identity_file import names_in
 from dsgd.storage.manifest import file_digest
-from dsgd.storage.node_file import names_in
 from dsgd.storage.run_folder import IDENTITY
-from dsgd.training.node_names import data_orders, is_by_position, matched_clients, may_name_clients, node_names
+from dsgd.training.node_names import data_orders, is_by_position, matched_clients, node_names
 from dsgd.training.provenance.fingerprint import digest_of, own_files, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
@@ -49,7 +49,8 @@ Numbers = Sequence[float | None]  # JSON has None for what is not finite
 
 DATA, OTHER_DATA, FILES, SOURCES = "task", "data", "files", "sources"  # places
 CODE = "code"  # the place of the sources' digests without comments
-SEEDED, LEGACY = "seeded", "legacy"  # sampling rules
+SEEDED, LEGACY = "seeded", "legacy"  # sampling rules; an assignment of clients to nodes may be LEGACY too
+UNNAMED = "unnamed"  # the assignment of a run without names
 ROUNDING = 1e-3  # relative; threads and machines add in other orders
 
 
@@ -71,7 +72,7 @@ class Identity:
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
-        if not (self.parts or self.numbers or self.sampling or self.node_names or self.assignment):
+        if not (self.parts or self.numbers or self.sampling or self.node_names):
             return {}
         return {name: value for name, value in vars(self).items() if name != "damage"}
 
@@ -116,10 +117,8 @@ def assignment_of(run: Run) -> str:
     """Hash the names of the graph and of the clients, and which data each node has. No other digest has them."""
     if is_by_position(run.task):
         return LEGACY
-    names = names_of(run.topology)
-    if not (names or may_name_clients(run.task)):
-        return ""
-    return digest_of([names, matched_clients(run), data_orders(run)])
+    names, clients, orders = names_of(run.topology), matched_clients(run), data_orders(run)
+    return digest_of([names, clients, orders]) if names or clients or any(orders) else UNNAMED
 
 
 def validation_digest(run: Run) -> str:

@@ -18,7 +18,7 @@ from dsgd.metrics.metric import MetricTraits
 from dsgd.recording.saved_module import initial_module
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import OpenRun, partial_run, rebuild_run
-from dsgd.storage.node_file import read_node_names
+from dsgd.storage.identity_file import read_node_names
 from dsgd.training.engine.evaluation.trained_model import check_replica, record_of, trained_module
 from dsgd.training.engine.nodes import finished_node_names
 from dsgd.training.engine.result import Best, Result

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from dsgd.quantities import number_in
-from dsgd.storage.node_file import read_node_names
+from dsgd.storage.identity_file import read_node_names
 from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ATTACKERS
 from topologies.node_names import label

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import zipfile
 import zlib
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from dsgd.errors import InputError
-from dsgd.storage.files import json_in, read_if_intact, replacing
+from dsgd.storage.files import replacing
 from dsgd.storage.hashes import PLACEHOLDER, check_hash, damaged, embed_hash
-from dsgd.storage.run_folder import IDENTITY
 
 NODES = "nodes.npz"
 MOST_BYTES = 2**31  # unpacked; a file that claims more is damaged
@@ -63,17 +60,6 @@ def read_node_data(folder: Path) -> NodeData | None:
         return _unpack(path)
     except (ValueError, KeyError, EOFError, MemoryError, RuntimeError, zipfile.BadZipFile, zlib.error) as error:
         raise damaged(path, error) from None
-
-
-def read_node_names(folder: Path) -> tuple[str, ...]:
-    """Return the name of each node, which a run records when it starts; empty if it has recorded none."""
-    return names_in(read_if_intact(json_in, folder / IDENTITY) or {}, "node_names")
-
-
-def names_in(identity: Mapping[str, Any], key: str) -> tuple[str, ...]:
-    """Return a list of names in the content of `identity.json`; empty if it has no such list."""
-    names = identity.get(key)
-    return tuple(map(str, names)) if isinstance(names, list) else ()
 
 
 def _unpack(path: Path) -> NodeData:

@@ -34,6 +34,7 @@ from dsgd.storage.host import environment as environment
 from dsgd.storage.host import git_commit as git_commit
 from dsgd.storage.host import machine as machine
 from dsgd.storage.host import versions as versions
+from dsgd.storage.identity_file import IDENTITY as IDENTITY
 from dsgd.storage.input_hashes import INPUT_HASHES, copy_with_hashes
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.inputs import given_names, renamed

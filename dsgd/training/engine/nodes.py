@@ -14,7 +14,8 @@ from dsgd._imports import import_pandas
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import REPLICA_ACCURACIES
-from dsgd.storage.node_file import NodeData, read_node_names
+from dsgd.storage.identity_file import read_node_names
+from dsgd.storage.node_file import NodeData
 from dsgd.training import modifiers
 from dsgd.training.node_names import node_names
 from dsgd.training.spec import is_baseline

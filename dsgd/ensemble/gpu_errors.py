@@ -6,6 +6,7 @@ Torch raises most of them as RuntimeError, and often at a later operation than t
 from __future__ import annotations
 
 import re
+from bdb import BdbQuit
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -80,7 +81,9 @@ def _joint_class(kind: type[GpuError], torch_class: type[RuntimeError]) -> type[
 
 
 def is_fatal(error: BaseException) -> bool:
-    """True if no fallback may hide the error: memory has run out, or the process cannot use its GPU any more."""
+    """True if no fallback may hide the error: the user quits a debugger, memory has run out, or the GPU is lost."""
+    if isinstance(error, BdbQuit):
+        return True
     message = cuda_message(error)
     return ran_out(error) or (message != "" and not REFUSED.search(message))
 

@@ -15,6 +15,8 @@ import sys
 import uuid
 from collections import ChainMap
 from collections.abc import Collection, Iterable, MutableMapping
+from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePath
 from types import (
@@ -30,7 +32,8 @@ import numpy as np
 from dsgd._moved import digest_name
 from dsgd.declarations import LATER_FIELD
 from dsgd.introspection import own_code
-from dsgd.introspection.digests_0_2 import note_former
+from dsgd.introspection.debugging import hook_logs
+from dsgd.introspection.digests_0_2 import former_digests, note_former
 from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
 from dsgd.introspection.torch_contents import entries_of, graph_of, inside_module, inside_tensor
 
@@ -44,8 +47,13 @@ INCIDENTAL = ("_original_object_hash", "transformers_version", "peft_version")
 
 def digest(value: Any) -> str:
     """Return the SHA-256 of a function or module that a run is made with. It is neither changed nor called."""
-    sha256 = read(value).sha256
+    reading = read(value)
+    sha256 = reading.sha256
     note_former(sha256, value)
+    if any(reading.hook_logs.values()):  # folders up to 0.5.0 count their contents
+        whole = Reading(logs=True)
+        whole.add("", value)
+        former_digests(sha256).add(whole.sha256)
     return sha256
 
 
@@ -58,6 +66,8 @@ def read(value: Any, *, logs: bool = True) -> Reading:
             before and after a run.
     """
     reading = Reading(logs)
+    with suppress(Exception):  # the reading names the object that is unreadable
+        reading.hook_logs = hook_logs(value)
     reading.add("", value)
     return reading
 
@@ -72,12 +82,14 @@ class Reading:
         seen: The objects that were read, each with its name, by `id`. Holding them keeps their ids from being reused.
         beyond_files: True if the user's files alone do not say what its functions compute: one of them reads a
             variable, or has no file.
+        hook_logs: The containers in which hooks collect tensors, by `id`. They count as empty.
     """
 
     logs: bool
     found: list[tuple[str, str]] = field(default_factory=list)
     seen: MutableMapping[int, tuple[str, Any]] = field(default_factory=dict)
     beyond_files: bool = False
+    hook_logs: dict[int, Any] = field(default_factory=dict)
 
     @property
     def sha256(self) -> str:
@@ -118,6 +130,9 @@ class Reading:
         # Whether two equal tuples are one object is Python's choice, and decides nothing.
         if kind not in (tuple, frozenset, MethodType):
             self.seen[id(value)] = name, value
+        if id(value) in self.hook_logs:
+            value = copy(value)
+            value.clear()
         if kind is FunctionType:
             self._add_function(name, value)
         elif issubclass(kind, type):
@@ -180,9 +195,7 @@ class Reading:
         own, home = f"{code.co_qualname.rpartition('<locals>.')[2]}()", function.__globals__.get("__name__")
         self.found.append((name, f"the function {own[:-2]}"))
         outside = dict(enclosed_by(function))
-        defaults = function.__defaults__ or ()
-        given = dict(zip(code.co_varnames[: code.co_argcount][::-1], defaults[::-1], strict=False))
-        given |= (function.__kwdefaults__ or {}) | vars(function)
+        given = own_code.defaults_of(function) | vars(function)
         if own_code.is_installed(home):
             self.found.append((own, f"{home}.{code.co_qualname}"))
         else:

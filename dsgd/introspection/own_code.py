@@ -15,13 +15,20 @@ from functools import cache, lru_cache
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
 from pathlib import Path
-from types import CodeType
-from typing import Any
+from types import CodeType, FunctionType
+from typing import Any, Literal
 
 DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 INSTALLED = ("site-packages", "dist-packages")
 OURS = ("dsgd", "numpy", "topologies", "torch")  # also if they run from their sources
 FILLING = ("add", "append", "appendleft", "extend", "insert", "setdefault", "update")  # methods of containers
+
+# The instructions that follow a container in `.append(...)`, `[key] = ...` and `.setdefault(key, []).append(...)`
+APPEND = r"LOAD_(ATTR|METHOD):(append|appendleft|extend|update)\b"
+KEY = r"LOAD_(?!ATTR)\S+ (LOAD_ATTR\S+ )*"
+FILLS_WHOLE = re.compile(rf"{APPEND}|{KEY}STORE_SUBSCR|\S+:setdefault {KEY}BUILD_LIST:0 (\w*CALL:2 )+{APPEND}")
+FILLS_ITEM = re.compile(rf"{KEY}BINARY_\S+ {APPEND}")  # `[key].append(...)`
+ENCLOSES = re.compile(r"(LOAD_FAST\S+ )*BUILD_TUPLE\S+ LOAD_CONST:<code")  # Python 3.13 loads a closure like a value
 
 
 def is_installed(module: str | None) -> bool:
@@ -155,6 +162,34 @@ def names_written(code: CodeType) -> set[str]:
         if operation in ("LOAD_GLOBAL", "LOAD_DEREF") and (fills or stores):
             written.add(name)
     return written
+
+
+def fills(code: CodeType, name: str, attribute: bool) -> Iterator[Literal["whole", "items"] | None]:
+    """Yield what each use of a variable or attribute fills: the container, or its items; None for any other use."""
+    steps = []
+    for operation, argument in _instructions(code):
+        if "LOAD_FAST" in operation and isinstance(argument, tuple):  # Python 3.13 joins two instructions
+            steps += [("LOAD_FAST", variable) for variable in argument]
+        else:
+            steps.append((operation, argument))
+    loads = ("LOAD_ATTR",) if attribute else ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_FAST")
+    for place, (operation, argument) in enumerate(steps):
+        if not (operation.startswith(loads) and argument == name):
+            continue
+        following = " ".join(f"{step}:{value}" for step, value in steps[place + 1 : place + 9])
+        if FILLS_WHOLE.match(following):
+            yield "whole"
+        elif FILLS_ITEM.match(following):
+            yield "items"
+        elif not (operation.startswith("LOAD_FAST") and ENCLOSES.match(following)):
+            yield None
+
+
+def defaults_of(function: FunctionType) -> dict[str, Any]:
+    """Return the default arguments of a function by name."""
+    code, defaults = function.__code__, function.__defaults__ or ()
+    positional = dict(zip(code.co_varnames[: code.co_argcount][::-1], defaults[::-1], strict=False))
+    return positional | (function.__kwdefaults__ or {})
 
 
 @lru_cache(maxsize=1024)

@@ -16,6 +16,8 @@ from dsgd.data.groups import groups_of
 from dsgd.data.partition import ByColumn, IndexLists, Owned, Reordered
 from dsgd.data.representatives import SHUFFLED, Order, order_of
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.check import why_watched
+from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
 from dsgd.models import Model
 from topologies.arguments import about
@@ -121,6 +123,9 @@ def module_for(model: Model, data: DataSet) -> nn.Module:
     if normalises(module):
         normalise_by(module, torch.from_numpy(data.train.x[:]))
     if any(map(is_lazy, module.parameters())):
+        if torch.get_default_device().type == "meta" and why_watched(module):  # hooks and prints need numbers
+            with torch.device("cpu") as cpu, drawing(0, cpu):
+                return module_for(model, data)
         with torch.no_grad():
             x = torch.from_numpy(data.train.x[:2]).to(next(module.parameters()).device, copy=True)
             data.call(module).returned(module, x)  # lazy layers draw their weights at the first pass

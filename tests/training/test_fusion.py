@@ -196,12 +196,12 @@ REASONS = {
     "fewer than 2": {"n": 1, "topology": "complete"},
     "reads a tensor's value": {"model": lambda: shallow(Calls(lambda x: x if x.max() < 100 else x / 2))},
     "NumPy's or Python's": {"model": lambda: shallow(Calls(lambda x: x * random.random()))},
-    "hooks on gradients": {"model": with_hook},
+    "has hooks": {"model": with_hook},
     "reshaped tensor": {"model": lambda: shallow(Calls(clamps_flattened)), "dtype": "float32"},
     "attribute peak": {"model": lambda: shallow(KeepsItsPeak())},
     "two names": {"model": with_alias},
     "this call of rrelu": {"model": lambda: shallow(nn.RReLU())},
-    "hook": {"model": lambda: shallow(Calls(clips_its_gradient))},
+    "hook": {"model": lambda: shallow(Calls(clips_its_gradient)), "fusion": "always"},
     "in-place change": {"model": lambda: shallow(Calls(clamps_through_a_view)), "dtype": "float32"},
     "more than 131,072 weights": {"model": lambda: classifier(SHAPE, nn.Conv2d(1, 2100, 8), classes=10)},
 }
@@ -218,9 +218,9 @@ def test_the_result_says_why_replicas_were_not_fused(reason, passes):
 
 @pytest.mark.slow
 def test_always_overrides_the_rule_but_not_the_check():
-    wide, hooked = (REASONS[reason]["model"] for reason in ("more than 131,072 weights", "hooks on gradients"))
+    wide, hooked = (REASONS[reason]["model"] for reason in ("more than 131,072 weights", "has hooks"))
     ways = [dsgd.train(run_of(model, fusion="always", steps=1, n=2)).kernels for model in (wide, hooked)]
-    assert ways == ["vmapped", "in_turn"]
+    assert ways == ["vmapped", "plain"]
 
 
 @pytest.mark.slow

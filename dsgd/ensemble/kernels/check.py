@@ -30,10 +30,11 @@ from dsgd.ensemble.modules.verdict import Fusion, Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
+from dsgd.introspection.debugging import debugging_call, has_breakpoint, has_hooks
 
 if TYPE_CHECKING:
     import torch
-    from torch import Tensor
+    from torch import Tensor, nn
 
 EXAMPLES = 8
 TOLERANCE = 1e-3  # of a gap; healthy modules mostly stay below 1e-4, and a lost gradient has 1
@@ -110,7 +111,8 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
                 raise
             trial = Trial(network, row, batches(count := batch_size), whole=True)
         habits = trial.habits
-        if reason := "plain=True asks for it" if network.way == "plain" else _beyond_fast_ways(network, habits):
+        reason = "plain=True asks for it" if network.way == "plain" else _beyond_fast_ways(network, habits)
+        if reason := reason or why_watched(network.module, network.criterion, network.fusion.setting):
             return Verdict("plain", reason, habits, count)
         # The copies' closures may still reach the real module, and vmap leaves its own tensors in what it calls.
         with trial.real.lent(), drawing(0, row.device):
@@ -120,6 +122,15 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
             if verdict.way != "in_turn":
                 return verdict
             return _with_fusion(verdict, network, trial, network.pass_size or batch_size)
+
+
+def why_watched(module: nn.Module, loss: object = None, fusion: str = "auto") -> str:
+    """Return why the user must see the plain tensors of one replica after another; empty if nothing looks at them."""
+    if has_hooks(module):
+        return "the module has hooks"
+    if fusion != "always" and (call := debugging_call(module)):
+        return f"the module calls {call}()"
+    return "the loss has a breakpoint" if has_breakpoint(loss) else ""
 
 
 def works_in_float64(network: Network, row: Tensor, x: Tensor, y: Tensor) -> bool | None:

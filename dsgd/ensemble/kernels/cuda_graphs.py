@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import os
 import threading
+from bdb import BdbQuit
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -130,6 +131,8 @@ def cuda_graph(compute: Compute) -> Compute:
     try:
         with without_collector(), torch.cuda.graph(graph, stream=aside, capture_error_mode="thread_local"):
             results = compute()
+    except BdbQuit:
+        raise
     except Exception as error:
         said = str(error).partition("\n")[0]
         raise gpu_error(CaptureError, f"the gradients failed as a CUDA graph ({said}); {PLAIN}", error) from error

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from dsgd.declarations import declared
 from dsgd.ensemble.modules.closures import rebind, rebound
@@ -13,13 +13,12 @@ from dsgd.ensemble.modules.state import ModuleState
 from dsgd.ensemble.modules.tensors import SMALL, has_memory, overlapping, span, tensors_of
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.errors import KnobError
+from dsgd.introspection.debugging import HOOK_TABLES, has_hooks, hook_logs
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
 Layer = TypeVar("Layer", bound="nn.Module")
-
-OF_LAYERS = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_backward_pre_hooks")
 
 
 def embeds_tokens(module: object) -> bool:
@@ -31,6 +30,7 @@ def copied(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer
     """Return a deep copy whose closures and hooks call its own layers.
 
     Tensors that a pass has left behind lose their history, and objects without a copy, such as a lock, stay the same.
+    So do the lists in which hooks collect tensors.
 
     Args:
         module: The module.
@@ -41,7 +41,8 @@ def copied(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer
     """
     import torch
 
-    state, copies = ModuleState(module), dict[int, Any]()
+    state = ModuleState(module)
+    copies = hook_logs(module) if has_hooks(module) else {}
     for tensor, memory in shared:
         registered = isinstance(tensor, torch.nn.Parameter)
         copies[id(tensor)] = torch.nn.Parameter(memory.data, tensor.requires_grad) if registered else memory.data
@@ -116,7 +117,7 @@ def working_copy(module: Layer, real: RealModule | None, changing: Collection[st
 def is_plain(module: nn.Module) -> bool:
     """True if no layer or parameter has hooks or a new `forward`, and no layer with parameters stands in two places."""
     layers = [layer for _, layer in module.named_modules(remove_duplicate=False)]
-    hooked = any(getattr(layer, hooks, None) for layer in layers for hooks in OF_LAYERS)
+    hooked = any(getattr(layer, hooks, None) for layer in layers for hooks in HOOK_TABLES)
     hooked = hooked or any(leaf._backward_hooks or leaf._post_accumulate_grad_hooks for leaf in module.parameters())
     hooked = hooked or any("forward" in vars(layer) for layer in layers)
     own = [id(layer) for layer in layers if layer._parameters]

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.draws import TORCH_ONLY, generator_states, own_draws
 from dsgd.ensemble.process_state import PROCESS_STATE
 
@@ -122,8 +123,8 @@ def separate_draws() -> Iterator[Block]:
                     undo.callback(setattr, owner, "default_generator", hooks.default)
                     vars(owner)["default_generator"] = hooks.stand_in
                 yield block
-        except Exception:
-            if not spoiled():
+        except Exception as error:
+            if is_fatal(error) or not spoiled():
                 raise
         if spoiled():
             raise Spoiled

@@ -12,6 +12,7 @@ from typing import Any
 
 from dsgd.ensemble.modules.closures import content_of, names_in
 from dsgd.ensemble.modules.state import ModuleState
+from dsgd.introspection.debugging import has_hooks, hook_logs
 
 DEEPEST = 5  # from a layer's class by its method to a function's class, its method, and a number
 MOST_ITEMS = 16  # of a list or dict that may hold a counter
@@ -20,6 +21,8 @@ MOST_ITEMS = 16  # of a list or dict that may hold a counter
 def numbers_outside(state: ModuleState) -> dict[tuple[int, str], float]:
     """Return these numbers, each by the identity of what holds it and by its name."""
     own, seen = {id(container) for _, container, _ in state.containers}, set[int]()
+    if has_hooks(state.module):
+        own.update(hook_logs(state.module))
     called = (one for one in state.values().values() if isinstance(one, type | FunctionType | MethodType))
     found: dict[tuple[int, str], float] = {}
 

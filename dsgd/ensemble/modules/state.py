@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.ensemble.modules.tensors import SMALL, checksum, differ, has_memory, in_float64, widened
+from dsgd.introspection.debugging import is_recorder
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -86,6 +87,8 @@ class ModuleState:
         elif access := _access(held):
             self._objects[path] = held, access, access[0](held)
         elif depth < DEEPEST and holds_state(_kind_of(held)):
+            if HOOK_NUMBER.search(path) and is_recorder(_kind_of(held)):  # all replicas share it, like a closure
+                return
             if type(held).__dictoffset__:
                 self._walk(vars(held), path, depth + 1)
             for name in _slots(_kind_of(held)):

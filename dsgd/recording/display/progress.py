@@ -10,11 +10,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dsgd.errors import one_line
+from dsgd.introspection.debugging import has_breakpoint
 from dsgd.quantities import PROGRESS_COLUMNS
 from dsgd.recording.display.console import say
 from dsgd.recording.display.meter import Clock, Meter
 from dsgd.recording.display.notebook import bar, in_notebook
 from dsgd.reports.formatting import duration
+from dsgd.training.provenance.own_parts import own_parts
 
 if TYPE_CHECKING:
     from dsgd.metrics import Values
@@ -28,7 +30,8 @@ Count = Callable[[int, int, str, float | None], None]  # finished runs, their to
 @contextmanager
 def progress(run: Run, rows: Sequence[Values] = (), title: str = "") -> Iterator[Meter]:
     """Show a run's progress during the block; yield the observer. `rows` were measured before a resume."""
-    if _on_terminal():
+    # The live view would draw over a debugger's prompt.
+    if _on_terminal() and not any(has_breakpoint(part.value) for part in own_parts(run)):
         from dsgd.recording.display.live import live
 
         meter = Meter(run, lambda meter: None, rows=rows)

@@ -117,7 +117,8 @@ class Evidence:
 
     def has_former_digest(self, recorded: str, present: str) -> bool | None:
         """Return True if the folder knows the same code by another kind of digest; None if that is unknown."""
-        return False if self.identity.parts else from_0_2.is_former_digest(recorded, present)
+        is_former = from_0_2.is_former_digest(recorded, present)
+        return bool(is_former) if self.identity.parts else is_former
 
     def comparable(self, pairs: Pairs, written: Collection[str]) -> Pairs:
         """Leave out the flat settings that differ only because the folder's version could not record them."""

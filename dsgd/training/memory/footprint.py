@@ -14,6 +14,7 @@ from dsgd.data.lazy.rows import KEPT_BYTES
 from dsgd.declarations import declared
 from dsgd.ensemble.heap import LEAST_MAPPED, WORTH_MAPPING
 from dsgd.ensemble.kernels import Network
+from dsgd.ensemble.kernels.check import why_watched
 from dsgd.ensemble.kernels.module_copies import is_capturable
 from dsgd.ensemble.kernels.sequential import MOST_EXAMPLES, MOST_INPUTS
 from dsgd.ensemble.modules.modes import start_training
@@ -180,7 +181,8 @@ def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     if verdict := run.checks.verdicts.get("cuda" if cuda else "cpu"):
         network = replace(network, way=verdict.way, random=verdict.habits.random)
     # The trials run on the CPU, and a module without weights looks as if it were elsewhere.
-    way = "plain" if run.plain else "stacked" if network.way == "captured" else network.way
+    plain = run.plain or why_watched(module, network.criterion, network.fusion.setting)
+    way = "plain" if plain else "stacked" if network.way == "captured" else network.way
     return replace(network, way=way)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
+from bdb import BdbQuit
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -14,6 +15,7 @@ from dsgd.ensemble.kernels.criteria import is_fixed, threshold_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
+from dsgd.introspection.debugging import debugging_call, has_breakpoint
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -34,7 +36,7 @@ class BatchLoss:
         function: The user's loss.
         axes: The number of axes of one example's outputs.
         decision_threshold: As in `LossTraits`.
-        vectorized: False if vmap refuses the function, as it does a branch on numbers.
+        vectorized: False if vmap refuses the function, as it does a branch on numbers, or would hide what it prints.
         squeezes: For a single output, whether the function takes the outputs and the labels as (B,), not as (B, 1).
     """
 
@@ -65,7 +67,7 @@ class BatchLoss:
         return function(*(one.squeeze(-1) if squeezes else one for one, squeezes in pairs))
 
 
-def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
+def per_example(loss: Any, data: DataSet, model: ModelOutputs, plain: bool = False) -> Any:
     """Return a custom loss as one that gives a number per example, for any leading axes. Others stay as they are.
 
     Raises:
@@ -91,8 +93,10 @@ def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
             if data.label_shape or (stacked is not None and _close(stacked.flatten(), whole)):
                 return loss
 
+        # Without vmap a print fires once per example, so the user has to ask for that by `plain`.
+        watched = debugging_call(loss) if plain else has_breakpoint(loss)
         for squeezes in SQUEEZES if outputs.shape[1:] == (1,) else SQUEEZES[:1]:
-            if adapted := _verified(BatchLoss(loss, outputs.dim() - 1, threshold, squeezes=squeezes), outputs, y):
+            if adapted := _verified(BatchLoss(loss, outputs.dim() - 1, threshold, not watched, squeezes), outputs, y):
                 # A squared error draws a linear output to the label itself, so that output is no logit.
                 at_labels = _attempt(adapted, y, y) if threshold == 0 else None
                 regresses = at_labels is not None and not at_labels.any()
@@ -109,7 +113,7 @@ def per_example(loss: Any, data: DataSet, model: ModelOutputs) -> Any:
 def _verified(loss: BatchLoss, outputs: Tensor, y: Tensor) -> BatchLoss | None:
     """Return the loss, vectorized if possible, if its values on single examples give that on the mini-batch."""
     with filtered_warnings("error", "There is a performance drop"):
-        if _attempt(loss, outputs, y) is None:
+        if loss.vectorized and _attempt(loss, outputs, y) is None:
             loss = replace(loss, vectorized=False)
     each = _attempt(loss, outputs, y)
     whole = _attempt(partial(loss.of_batch, _for_outputs(loss.function, outputs)), outputs, y)
@@ -156,6 +160,8 @@ def _for_outputs(function: Any, outputs: Tensor) -> Any:
 def _attempt(loss: Any, outputs: Tensor, y: Tensor) -> Tensor | None:
     try:
         value: Tensor = loss(outputs.clone(), y.clone()).detach()
+    except BdbQuit:
+        raise
     except Exception:
         return None
     return value

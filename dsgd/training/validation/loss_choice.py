@@ -70,7 +70,7 @@ def fitting_loss(run: Run, data: DataSet) -> Loss:
     if isinstance(loss, CrossEntropy | BinaryCrossEntropy) and loss.outputs == "auto":
         unclear = isinstance(loss, CrossEntropy) and not outputs.normalized
         return replace(loss, outputs="logits" if unclear else outputs.kind)
-    return per_example(loss, data, outputs)
+    return per_example(loss, data, outputs, run.plain)
 
 
 def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:

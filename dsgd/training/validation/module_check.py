@@ -14,7 +14,7 @@ from dsgd.data.representatives import seeded_sample
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Network, permitted, proposed
 from dsgd.ensemble.kernels.batch_norm import keeping
-from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of
+from dsgd.ensemble.kernels.check import EXAMPLES, verdict_of, why_watched
 from dsgd.ensemble.kernels.criteria import OF_MODEL
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import Examples
@@ -48,7 +48,7 @@ SAME_NUMBERS = 1e-3  # relative; threads and machines round differently
 
 def real_module(run: Run, module: nn.Module) -> RealModule | None:
     """Return the module that the plain way runs, given the one that was built; None if the run needs no check."""
-    if not (run.plain or is_users(run.model)):
+    if not (run.plain or is_users(run.model) or why_watched(module, run.loss, later_setting(run, "fusion"))):
         return None
     return RealModule(module, declared(ModelTraits, run.model).original, prepare=keeping)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from bdb import BdbQuit
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from traceback import extract_tb
 from typing import Any
 
@@ -83,6 +85,16 @@ def lacks_file(error: BaseException | None) -> bool:
 
 class GpuError(UserError, RuntimeError):
     """CUDA has reported an error, after which the process may be unable to use its GPU."""
+
+
+@contextmanager
+def ignoring_errors() -> Iterator[None]:
+    """Ignore the errors of a block that calls a user's code, but let the user quit a debugger."""
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, BdbQuit):
+            raise
 
 
 def check_least(part: object, **least: float) -> None:

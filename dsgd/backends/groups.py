@@ -25,6 +25,7 @@ from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.errors import describe_error, place_of
+from dsgd.introspection.user_frames import TRACE, keep_trace, mark_step
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
 from dsgd.storage.shards import PIECE, TensorBytes, Tensors, empty_like, header_of, in_file_order, map_tensors
@@ -93,6 +94,7 @@ class Receiver:
 
     def __init__(self, group: Group) -> None:
         self.group, self.start = group, Start(())
+        self._step = 0  # of the latest call
         self.saved_step = 0  # of the newest checkpoint
         self._states: dict[int, TensorBytes] = {}  # that the worker has yet to read
 
@@ -108,11 +110,13 @@ class Receiver:
             try:
                 answers = [self._call(*call) for call in argument]
             except Exception as error:  # of a callback or a folder: it ends the runs, as in one process
+                mark_step(error, self._step)  # the worker may be further on
                 return pickled(_portable(error))
             return pickled((any(answers), any(keeper and keeper.stopping() for keeper in self.start.keepers)))
         if (start := self.group.begin(argument)) is None:
             return pickled(None)
         self.start = Start([complete(own) for own in start.observers], (), start.keepers)
+        self._step = start.worlds[0].step if start.worlds else 0
         keepers = [one and (one.every, replace(declared(KeeperTraits, one), keep_last=None)) for one in start.keepers]
         asks = [bool(stop_hooks(own)) for own in start.observers]
         worlds, self._states = [*start.worlds], {}
@@ -148,6 +152,8 @@ class Receiver:
 
     def _call(self, index: int, method: str, arguments: Sequence[Any], details: Mapping[str, Any]) -> bool:
         observers = self.start.observers[index]
+        if method == "stepped":
+            self._step = arguments[0]
         if method == "stop_training":
             return asks_to_stop(observers, *arguments)
         for target in [self.start.keepers[index]] if method in ("keep", "keep_last") else observers:
@@ -273,8 +279,11 @@ def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> 
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
     vars(outcome)["user_line"] = place_of(outcome)  # pickle drops the traceback
+    keep_trace(outcome)
     try:
         pickle.loads(pickle.dumps(outcome))
     except Exception:
-        return BackendError(describe_error(outcome))
+        substitute = BackendError(describe_error(outcome))
+        vars(substitute)[TRACE] = vars(outcome)[TRACE]
+        return substitute
     return outcome

@@ -14,6 +14,7 @@ from dsgd.ensemble.resources import available
 from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
+from dsgd.introspection.user_frames import ShortTraceback
 from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
@@ -46,7 +47,12 @@ class LocalBackend:
         world: World | None = None,
         keeper: Keeper | None = None,
     ) -> Result:
-        with naming_gpu_errors(run.plain), keeping_freed_memory(), using(device := self.torch_device()):
+        with (
+            ShortTraceback(),
+            naming_gpu_errors(run.plain),
+            keeping_freed_memory(),
+            using(device := self.torch_device()),
+        ):
             room = _room_for(run, device)
             simulation = Simulation(run, Local(run.n), device)
             room.check(run, layout=simulation.network.layout)

@@ -27,6 +27,7 @@ from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, GpuError, UserError
+from dsgd.introspection.user_frames import TRACE, ShortTraceback, mark_step
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
@@ -247,7 +248,11 @@ class Audience:
             elif method == "stop_training":
                 if (step := arguments[0]["step"]) > self._asked[0]:  # a restart asks again
                     self._tell("stepped", step, step)
-                    self._asked = step, asks_to_stop(self.observers, *arguments)
+                    try:
+                        self._asked = step, asks_to_stop(self.observers, *arguments)
+                    except Exception as error:
+                        mark_step(error, step)
+                        raise
                 self.answers.append(self._asked == (step, True))
             elif method == "event":
                 self._tell_once(*arguments)
@@ -320,8 +325,12 @@ class Audience:
         self._told[method] = step
         if method == "measured":
             self.history.append(arguments[0])
-        for observer in self.observers:
-            getattr(observer, method)(*arguments)
+        try:
+            for observer in self.observers:
+                getattr(observer, method)(*arguments)
+        except Exception as error:
+            mark_step(error, step)
+            raise
 
 
 class Attempt:
@@ -530,7 +539,9 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
         error = gpu_error(WorkerGpuError, message, outcome.cause) if of_gpu else BackendError(message)
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
-        raise error
+        vars(error)[TRACE] = outcome.trace
+        with ShortTraceback():
+            raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):
         raise Stopped(kinds["stopped"][1].step)
     if "peer_lost" in kinds:

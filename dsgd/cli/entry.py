@@ -10,6 +10,7 @@ import os
 import re
 import sys
 import warnings
+from bdb import BdbQuit
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -24,7 +25,8 @@ from dsgd.cli.advice import for_command
 from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import ConfigError, UnknownKey, UserError, cut, one_line
+from dsgd.errors import USER_FILES, ConfigError, UnknownKey, UserError, cut, one_line
+from dsgd.introspection.user_frames import is_debugging, trace_of
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
@@ -34,6 +36,8 @@ def told(error: BaseException) -> tuple[int, Sequence[str]]:
     """Return the exit status and the message lines for an error."""
     if isinstance(error, KeyboardInterrupt | typer.Abort):
         return INTERRUPTED, ["interrupted"]
+    if isinstance(error, BdbQuit):
+        return 1, ["quit in the debugger"]
     if isinstance(error, ConfigError) and error.problems:
         return 2, error.problems
     # Depending on its version typer has its own copy of click, so usage errors are recognised by their attributes.
@@ -87,7 +91,7 @@ def dsgd(
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command and return its exit status. Errors are printed as one line each, without a traceback."""
+    """Run a command and return its exit status. Errors take one line each, after the user's frames."""
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that spin while they wait stall a shared machine
     try:
         status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
@@ -98,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (Exception, KeyboardInterrupt, SystemExit) as error:
         if isinstance(error, SystemExit) and not place_of(error):
             raise  # completion for a shell ends so; a user's own part must not
-        if os.environ.get("DSGD_DEBUG") and isinstance(error, Exception):
+        if is_debugging() and isinstance(error, Exception):
             raise
         status, lines = told(error)
         if status == 2:
@@ -109,8 +113,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
                     # An error's own hint knows only one setting, and may contradict the corrected command.
                     lines = [*hints, *map(_without_settings_hint, lines)]
-        output.say(*map(for_command, lines))
+        output.say(*_user_frames(error), *map(for_command, lines))
         return status
+
+
+def _user_frames(error: BaseException) -> list[str]:
+    """Return the lines that locate an error in the files that the command has loaded, or in their model."""
+    if not USER_FILES or isinstance(error, KeyboardInterrupt | BdbQuit) or not (trace := trace_of(error)):
+        return []
+    # The message alone locates an error at the top level of a file.
+    in_function = any(file in USER_FILES and function != "<module>" for file, _, function, _ in trace.frames)
+    if in_function or trace.layer:
+        return [*trace.frame_lines(), *trace.place_lines()]
+    return []
 
 
 def _without_settings_hint(line: str) -> str:

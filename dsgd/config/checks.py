@@ -104,4 +104,4 @@ def _blamed(path: str, look: Callable[[], T]) -> T:
     try:
         return look()
     except REFUSALS as error:
-        raise refused(error, path, ("device",)) from None
+        raise refused(error, path, ("device",)) from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from bdb import BdbQuit
 from collections.abc import Callable
 from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
@@ -128,6 +129,8 @@ class Own:
         assert self.factory is not None
         try:
             module = call_factory(self.factory, shape, classes)
+        except BdbQuit:
+            raise
         except Exception as error:
             given = f"{self.name}, which fails for inputs of shape {shape} and {classes} classes"
             others = [one for one in required_arguments(self.factory) if one not in (*CLASSES, *SHAPES)]

@@ -32,7 +32,7 @@ from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import AdamW
 from tests.algorithms.test_everywhere import run_of
 from tests.backends.test_own_parts_elsewhere import STUDY
-from tests.cli.test_plain_code import check_workers_without_files
+from tests.cli.test_plain_code import check_frames_of_workers, check_workers_without_files
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.doomed import Doomed, Fatal, by_signal, gated
 from tests.helpers.fleets import (
@@ -419,6 +419,7 @@ def _port_of_gcs(folder):
 @pytest.mark.parametrize("words", [["backend.actors=2"], ["seed=0,1"]], ids=["actors", "tasks"])
 def test_nodes_need_no_files_of_model_and_data(dsgd_command, words):
     check_workers_without_files(dsgd_command, ["backend=ray", f"backend.timeout={DEADLINE}", *words])
+    check_frames_of_workers(dsgd_command, ["backend=ray", f"backend.timeout={DEADLINE}", *words])
 
 
 @pytest.mark.cluster

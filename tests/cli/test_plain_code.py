@@ -257,14 +257,25 @@ def test_errors_name_the_option_or_the_line(command, sources, words, said):
     assert said in command("run", *CODE, *SHORT, *words, status=2)
 
 
+FRAME = 'model.py", line 8, in forward\n    assert len(x) != 11; return self.head(self.body(x))\nRaised after 0 steps'
 ELSEWHERE = [["backend=processes", "backend.actors=2", f"backend.timeout={DEADLINE}"], ["seed=0,1", "--workers=2"]]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("words", [[], *ELSEWHERE])
 def test_an_error_in_training_names_the_line(command, words):
-    write(model=MODEL.replace("return", "assert len(x) != 5; return"))
-    assert "model.py, line 8" in command("run", *CODE, *SHORT, "batch_size=5", *words, status=1)
+    write(model=MODEL.replace("return", "assert len(x) != 11; return"))
+    err = command("run", *CODE, *SHORT, "batch_size=11", *words, status=1)
+    assert "model.py, line 8" in err
+    assert FRAME in err
+    assert err.count('File "') == 1
+
+
+def check_frames_of_workers(dsgd_command, words):
+    write(model=MODEL.replace("return", "assert len(x) != 11; return"))
+    status, _, err = dsgd_command("run", *CODE, *SHORT, "batch_size=11", *words)
+    assert status == 1
+    assert FRAME in err
 
 
 def check_workers_without_files(dsgd_command, words):

@@ -87,6 +87,7 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
     """
     points, skipped, problems = list[Point](), list[dict[str, Any]](), dict[Problem, str]()
+    cause: BaseException | None = None
     for choice in settings.sweep.choices():
         try:
             config = settings.config(choice)
@@ -94,6 +95,7 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
                 check_model(config.run)
             points.append(Point(choice or {"seed": str(config.run.seed)}, config))
         except ConfigError as error:
+            cause = cause or error.__cause__
             problems |= {problem: label_of(choice) for problem in reversed(error.problems) if problem not in problems}
             row = {"label": label_of(choice), "values": settings.sweep.values(choice), "folder": ""}
             skipped.append(row | {"status": "unsupported", "error": "; ".join(error.problems), "metrics": {}})
@@ -105,7 +107,7 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
             )
         if points and skip_unsupported is False:
             lines[-1] = lines[-1].reworded(f"{lines[-1]}; --skip-unsupported trains the other runs")
-        raise ConfigError(*lines)
+        raise ConfigError(*lines) from cause
     _refuse_equal(points)
     output.say(*(f"skipped {row['label']}: {row['error']}" for row in skipped))
     return points, skipped

@@ -30,7 +30,7 @@ from dsgd.reports.formatting import duration
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training.engine.evaluation.finished_run import gradients_of
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.loop import check_finite
+from dsgd.training.engine.loop import check_finite, marking_errors
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import fits_gpu, footprint_of, given_memory
 from dsgd.training.memory.room import in_bytes
@@ -134,8 +134,8 @@ def _seconds(plan: Plan, run: Run, backend: LocalBackend) -> float:
     """Estimate the seconds of one run."""
     with naming_gpu_errors(run.plain), keeping_freed_memory(), using(device := backend.torch_device()):
         simulation = Simulation(replace(run, pretraining=Scratch()), Local(run.n), device)
-        with side_by_side(threads_for(simulation.multiplications)):
-            world = simulation.start()
+        world = simulation.start()
+        with side_by_side(threads_for(simulation.multiplications)), marking_errors(simulation, lambda: world):
 
             def step() -> None:
                 nonlocal world

@@ -14,6 +14,7 @@ from dsgd.backends import BackendTraits
 from dsgd.backends.session import reusing_workers
 from dsgd.config.checks import check_backend, check_machine
 from dsgd.declarations import declared
+from dsgd.introspection.user_frames import ShortTraceback
 from dsgd.recording.display.progress import study_progress
 from dsgd.recording.recorded import resume_command
 from dsgd.recording.signals import terminable
@@ -84,7 +85,7 @@ def execute(
 ) -> Outcome:
     """Conduct a job in the folder `out`, or in a temporary one. The files that `report` writes are mirrored too."""
     check_job(job, execution)
-    with ExitStack() as stack:
+    with ShortTraceback(), ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="dsgd-")) if out is None else out)
         kept = replace(kept_runs(job, folder, execution), temporary=out is None)
         if out is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from bdb import BdbQuit
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -24,6 +25,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
+from dsgd.introspection.user_frames import trace_of
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -160,7 +162,7 @@ class KeptRuns(Execution):
                 saved = sum(bool(generations(folders[label])) for label in trained)
                 found_there = f"{len(runs) - len(missing)} finished, {saved} to continue from a checkpoint"
                 say(f"runs and reports are kept at {mirror.storage.address} ({found_there})")
-            errors = self._train(placed, [label for label in runs if label not in copied], trained)
+            errors, causes = self._train(placed, [label for label in runs if label not in copied], trained)
             for label, source in copied.items():
                 if has_summary(source):
                     copy_run(source, folders[label], runs[label], label)
@@ -181,7 +183,7 @@ class KeptRuns(Execution):
             many = f"{len(failed)} of {len(runs) - len(copied)} runs failed, first " if len(failed) > 1 else "run "
             error = StudyError(f"{many}{failed[0]!r}: {failures[failed[0]]}")
             error.diverged = diverged
-            raise error
+            raise error from causes.get(failed[0])
         return len(trained)
 
     def record(self, placed: Placed) -> None:
@@ -226,11 +228,15 @@ class KeptRuns(Execution):
 
     def _train(
         self, placed: Placed, labels: Sequence[str], missing: Mapping[str, Sequence[Observer]]
-    ) -> dict[str, str]:
-        """Train the `missing` runs among these, each with its callbacks; return the errors by label."""
+    ) -> tuple[dict[str, str], dict[str, BaseException]]:
+        """Train the `missing` runs among these, each with its callbacks.
+
+        Return by label the messages of all errors, and the first error from a user's code.
+        """
         traits, saves = declared(BackendTraits, self.backend), takes_checkpoints(self.backend)
         left, done = Remaining({label: placed.runs[label] for label in missing}), len(labels) - len(missing)
         errors, latest, warned = dict[str, str](), dict[str, str](), set[object]()
+        causes: dict[str, BaseException] = {}
 
         tuning = any(is_tuning_run(self.folder / "runs" / one.name, one.config) for one in placed.request.entries[:1])
         split = "validation" if tuning else "test"
@@ -266,6 +272,13 @@ class KeptRuns(Execution):
             nonlocal done
             left.took({label: steps for label, (steps, _) in outcomes.items()})
             for label, (_, error) in outcomes.items():
+                if isinstance(error, BdbQuit):
+                    raise error
+                # An error holds the tensors of its frames, so only one is kept, and none after a lack of memory.
+                is_first = all(labels.index(label) < labels.index(other) for other in causes)
+                if error and is_first and not is_fatal(error) and trace_of(error):
+                    causes.clear()
+                    causes[label] = error
                 done += 1
                 errors.update({label: describe_error(error)} if error else {})
                 self.progress(done, len(labels), label, left.seconds())
@@ -276,7 +289,7 @@ class KeptRuns(Execution):
 
         self.progress(done, len(labels), next(iter(missing), ""), None)
         if not missing:
-            return {}
+            return {}, {}
         if not saves and self.keeping.checkpoint_every:
             say("warning: no checkpoint is saved: the backend's methods take no states and keepers")
         packs = self._packs(placed, labels, [*missing])
@@ -304,7 +317,7 @@ class KeptRuns(Execution):
                     stack.abort()
         if wish.stated():
             raise wish.error()
-        return errors
+        return errors, causes
 
     def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
         """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it can."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bdb import BdbQuit
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -82,7 +83,7 @@ class Rehearsal:
             for step in range(steps):
                 messages, state = self.idle_step(step, algorithm, state)
                 ledger = ledger.after(_repeated(messages, run.gossip.plan(run.when(step)).rounds))
-        except UserError:
+        except (UserError, BdbQuit):
             raise
         except Exception as error:
             got = (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from bdb import BdbQuit
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -194,6 +195,8 @@ def _passes_of(run: Run, network: Network, size: int, room: float, hessian: bool
         return "the module has state outside itself"
     try:
         return passes_of(run, network.way, room / 2, hessian, cuda)
+    except BdbQuit:
+        raise
     except Exception as error:  # the run itself will name the cause, if it has the same
         return type(error).__name__
 

@@ -8,6 +8,7 @@ on several workers it is the busiest worker, with its real messages.
 from __future__ import annotations
 
 import math
+from bdb import BdbQuit
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, fields, replace
 from itertools import product
@@ -113,6 +114,8 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
             ledger.course.given = ledger.settle()
             inputs = max(1, math.prod(run.task.data.load().train.shape))
             _measure(run, *_train(small, network, inputs, buffers, workers, ledger), ledger)
+    except BdbQuit:
+        raise
     except Exception as error:  # the run itself will name the cause, if it has the same
         ledger.course.failure = ": ".join([type(error).__name__, *str(error).strip().splitlines()[:1]])
     ledger.settle()
@@ -196,6 +199,8 @@ def _measure(run: Run, simulation: Simulation, world: World, ledger: _Ledger) ->
             measure(metric)
         except OverflowError:
             pass  # the rest of a long measurement repeats its start
+        except BdbQuit:
+            raise
         except Exception as error:
             ledger.course.unmeasured.append(f"the metric {name_of(metric)} ({type(error).__name__})")
     for metric in run.metrics:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bdb import BdbQuit
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
@@ -126,6 +127,8 @@ def passes_of(run: Run, way: str, most: float, hessian: bool, cuda: bool = False
                 real.enter(real.start, {})
             try:
                 return _tried(run, network, x, y, most, hessian, cuda)
+            except BdbQuit:
+                raise
             except Exception:
                 if way in BY_MODULE:
                     raise
@@ -203,7 +206,7 @@ def _head_bytes(
 
     try:
         growth = Growth(*map(course, FEW))
-    except MemoryError:
+    except (MemoryError, BdbQuit):
         raise
     except Exception:  # the run then omits the check
         return 0, 0

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import warnings
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -16,7 +15,7 @@ from dsgd.ensemble.allocator import forget_freed
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import free_swap, unused_heap
 from dsgd.ensemble.threads import usable_cores
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, ignoring_errors
 from dsgd.metrics import Explained, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
 from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers, waiting_bytes
@@ -93,7 +92,7 @@ class Room:
         found: Footprint | None = None
         certain = waiting = 0
         # Whatever stops an estimate, such as a model that cannot be built without weights, must not stop the run.
-        with suppress(Exception):
+        with ignoring_errors():
             layout = layout or layout_of(run)
             each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda)
             waiting = 2 * waiting_bytes(run, n, layout)  # from before and after a step

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from dsgd.errors import problems_of
 from dsgd.glossary import closest, rows_for
+from dsgd.introspection.user_frames import ShortTraceback
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,7 +30,7 @@ class _Keyword(NamedTuple):
 
 
 def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Add the corrected call to a function's errors about its arguments.
+    """Add the corrected call to a function's errors about its arguments, and shorten those of a user's code.
 
     See `add_call` for `usage`. `examples` are values for the arguments that the function needs.
     """
@@ -40,7 +41,8 @@ def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Cal
         @wraps(function)
         def checked(*values: P.args, **keywords: P.kwargs) -> T:
             try:
-                return function(*values, **keywords)
+                with ShortTraceback():
+                    return function(*values, **keywords)
             except (TypeError, ValueError) as error:
                 given = examples | keywords
                 first = [given.pop(own[0])] if own[0] in given else []

@@ -31,21 +31,30 @@ _PHRASES: dict[Any, tuple[str, str]] = {
 
 def attempted(readers: Mapping[str, Callable[[], Any]]) -> tuple[dict[str, Any], list[str]]:
     """Call all readers; return their results by name, and the problems of those that raised ConfigError."""
+    values, errors = _read_all(readers)
+    return values, _problems_in(errors)
+
+
+def _problems_in(errors: Iterable[ConfigError]) -> list[str]:
+    return [problem for error in errors for problem in error.problems]
+
+
+def _read_all(readers: Mapping[str, Callable[[], Any]]) -> tuple[dict[str, Any], list[ConfigError]]:
     values: dict[str, Any] = {}
-    problems: list[str] = []
+    errors: list[ConfigError] = []
     for name, read in readers.items():
         try:
             values[name] = read()
         except ConfigError as error:
-            problems += error.problems
-    return values, problems
+            errors.append(error)
+    return values, errors
 
 
 def collected(readers: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
     """Call all readers; return their results by name. Raise ConfigError with the problems of all."""
-    values, problems = attempted(readers)
-    if problems:
-        raise ConfigError(*problems)
+    values, errors = _read_all(readers)
+    if errors:
+        raise ConfigError(*_problems_in(errors)) from errors[0].__cause__
     return values
 
 

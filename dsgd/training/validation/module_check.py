@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
+from bdb import BdbQuit
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -225,6 +226,8 @@ def _numbers(run: Run) -> tuple[float, ...]:
             loss, gradient = plain.once(row, x, y)
             repeats = close(plain.once(row, x, y, backward=False)[0], loss)
             repeats = repeats and not changed_outside(outside, plain.real.start)
+    except BdbQuit:
+        raise
     except Exception:  # the run itself will name the cause, if there is one on its device and with its mini-batches
         return ()
     numbers = float(loss), float(gradient.norm())

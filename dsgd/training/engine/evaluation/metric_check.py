@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from bdb import BdbQuit
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -83,6 +84,8 @@ def try_metrics(simulation: Simulation, world: World, places: Sequence[int], tak
             try:
                 snapshot = _invented(simulation, world, metric, few)
                 taken.update(columns_of(metric, call(snapshot), taken))
+            except BdbQuit:
+                raise
             except Exception as error:
                 return error
         return None

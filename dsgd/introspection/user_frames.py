@@ -1,0 +1,206 @@
+"""Find the user's frames behind an error, and show them with the step, the node and the layer.
+
+Code that knows the step or the node marks the error as it passes. `ShortTraceback` and the command read the marks.
+The error keeps its class, so handlers of dsgd's exceptions still catch it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from linecache import getline
+from traceback import StackSummary, extract_tb, format_exception
+from types import TracebackType
+from typing import Any, NamedTuple
+
+from dsgd.errors import USER_FILES, Diverged, one_line
+from dsgd.introspection.own_code import is_installed
+
+OURS = ("dsgd.", "topologies.")
+TRACE = "user_trace"  # the attribute of an error that holds its `Trace`
+
+
+class Trace(NamedTuple):
+    """The origin of an error as text, which can travel to another process."""
+
+    frames: Sequence[tuple[str, int, str, str | None]]  # file, line number, function and source line
+    moment: str  # the step and the node, as far as they are known
+    layer: str
+    full_traceback: str
+
+    def frame_lines(self) -> list[str]:
+        """Return the frames as Python prints them."""
+        frames = []
+        for file, number, function, source in self.frames:
+            # A worker may lack the file or the notebook's cell.
+            frames.append((USER_FILES.get(file, file), number, function, source or getline(file, number)))
+        return [*map(one_line, "".join(StackSummary.from_list(frames).format()).splitlines())]
+
+    def place_lines(self) -> list[str]:
+        """Return the sentence with step, node and layer, if any is known."""
+        place = ", ".join(filter(None, (self.moment, self.layer)))
+        return [one_line(f"Raised {place}.")] if place else []
+
+
+def is_debugging() -> bool:
+    """Return True if the user asks for whole tracebacks."""
+    return bool(os.environ.get("DSGD_DEBUG"))
+
+
+def mark_row(error: Exception, row: int, rows: int) -> None:
+    """Record that a pass over so many `rows`, each on its own mini-batch, has failed in this one."""
+    vars(error)["failed_row"] = row, rows
+
+
+def mark_node_of_row(error: Exception, nodes: Sequence[tuple[int, int]]) -> None:
+    """Record the node of the marked row, if the pass had one row for each of these seeds and nodes."""
+    row, rows = vars(error).pop("failed_row", (0, None))
+    if rows == len(nodes):
+        mark_node(error, *nodes[row])
+
+
+def mark_node(error: Exception, seed: int, node: int) -> None:
+    """Record the node whose mini-batch has failed. The seed tells stacked runs apart."""
+    vars(error)["failed_node"] = seed, node
+
+
+def mark_step(error: Exception, steps: int, label: Callable[[int, int], str] | None = None) -> None:
+    """Record the number of completed steps, and the marked node as `label(seed, node)` names it."""
+    moment = f"after {steps} step{'s' * (steps != 1)}"
+    if label and (node := vars(error).pop("failed_node", None)):
+        moment += f", on node {label(*node)}"
+    vars(error)["failed_moment"] = moment
+
+
+def trace_of(error: BaseException) -> Trace | None:
+    """Return the origin of an error; None if it has not passed through a user's code or a torch layer."""
+    chain = _chain(error)
+    if isinstance(chain[-1], Diverged):  # it passes through a custom algorithm, which is not at fault
+        return None
+    marks: dict[str, Any] = {}
+    for link in reversed(chain):
+        marks |= vars(link)
+    moment = marks.get("failed_moment", "")
+    earlier: Trace | None = marks.get(TRACE)
+    if earlier:
+        return earlier._replace(moment=earlier.moment or moment)
+
+    entries = _entries(chain)
+    if not (shown := _shown(entries)):
+        return None
+    frames = [(one.filename, one.lineno or 0, one.name, one.line) for one in extract_tb(_linked(shown))]
+    return Trace(frames, moment, _layer(entries), "".join(format_exception(error)))
+
+
+def keep_trace(error: BaseException) -> None:
+    """Store an error's origin in the error, since pickle drops its traceback and its cause."""
+    vars(error)[TRACE] = trace_of(error)
+
+
+class ShortTraceback:
+    """A block whose errors from a user's code have only the user's frames, so that a debugger lands in the last one.
+
+    If dsgd has wrapped the user's exception, that is the direct cause. Blocks may be nested.
+    """
+
+    def __enter__(self) -> None:
+        pass
+
+    # `contextmanager` would restore the traceback.
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not isinstance(error, Exception) or not (trace := trace_of(error)):
+            return
+        vars(error)[TRACE] = trace
+        chain = _chain(error)
+        shown = _shown(_entries(chain))
+        lines = trace.place_lines()
+        if not shown:
+            lines = ["In a worker:", *([trace.full_traceback] if is_debugging() else trace.frame_lines()), *lines]
+        _replace_note(chain, "\n".join(lines))
+        if is_debugging():
+            return
+
+        original = chain[-1]
+        failed_attempt = original.__context__.__traceback__ if original.__context__ else None
+        if failed_attempt and _module_of(failed_attempt).startswith(OURS):  # a fallback has repeated the call
+            original.__context__ = None
+        if original is not error:
+            # The cause shows what the short traceback leaves out: the line at which a library has raised it.
+            error.__cause__ = original.with_traceback(_linked(_entries([original])[-1:]))
+        error.__traceback__ = _linked(shown)
+
+
+class _Note(str):
+    """The note of a `ShortTraceback`, which an outer block replaces."""
+
+
+def _replace_note(chain: Sequence[BaseException], text: str) -> None:
+    for link in chain:
+        if notes := vars(link).get("__notes__"):
+            link.__notes__ = [note for note in notes if not isinstance(note, _Note)]
+    if text:
+        chain[0].add_note(_Note(text))
+
+
+def _chain(error: BaseException) -> list[BaseException]:
+    """Return an error and those that dsgd has wrapped in it. The causes of the user's exception are left alone."""
+    chain = [error]
+    while type(error).__module__.startswith(OURS):
+        cause = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)
+        if cause is None or cause in chain:
+            break
+        chain.append(error := cause)
+    return chain
+
+
+def _entries(chain: Sequence[BaseException]) -> list[TracebackType]:
+    """Return the entries of the errors' tracebacks, from the outermost call on, with each frame once."""
+    by_frame = {}
+    for link in chain:
+        entry = link.__traceback__
+        while entry:
+            by_frame[entry.tb_frame] = entry
+            entry = entry.tb_next
+    return [*by_frame.values()]
+
+
+def _module_of(entry: TracebackType) -> str:
+    return str(entry.tb_frame.f_globals.get("__name__", "builtins"))  # generated code has no module
+
+
+def _is_users(entry: TracebackType) -> bool:
+    return not is_installed(_module_of(entry))
+
+
+def _shown(entries: Sequence[TracebackType]) -> list[TracebackType]:
+    """Return the user's entries. A model without any, such as an `nn.Sequential`, has those of its layers."""
+    forwards = [entry for entry, _ in _forwards(entries)]
+    if forwards and not any(map(_is_users, entries[entries.index(forwards[0]) :])):
+        return [*filter(_is_users, entries), *forwards]
+    return [*filter(_is_users, entries)]
+
+
+def _forwards(entries: Sequence[TracebackType]) -> Iterator[tuple[TracebackType, Any]]:
+    """Yield each entry that is the `forward` of a torch module, with that module."""
+    for entry in entries:
+        if entry.tb_frame.f_code.co_name == "forward":
+            from torch import nn
+
+            if isinstance(module := entry.tb_frame.f_locals.get("self"), nn.Module):
+                yield entry, module
+
+
+def _layer(entries: Sequence[TracebackType]) -> str:
+    """Name the innermost layer that was running; empty if there is none inside the model."""
+    modules = [module for _, module in _forwards(entries)]
+    for name, layer in modules[0].named_modules() if modules else ():
+        if name and layer is modules[-1]:
+            return f"in the layer {name} ({type(layer).__name__})"
+    return ""
+
+
+def _linked(entries: Sequence[TracebackType]) -> TracebackType | None:
+    traceback = None
+    for entry in reversed(entries):
+        traceback = TracebackType(traceback, entry.tb_frame, entry.tb_lasti, entry.tb_lineno)
+    return traceback

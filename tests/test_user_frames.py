@@ -53,7 +53,13 @@ UNREACHED = {
     "equivalence": ("metric", "callback"),
 }
 CASES = [
-    pytest.param(place, job, marks=() if job == "train" or place == "training" else pytest.mark.thorough)
+    pytest.param(
+        place,
+        job,
+        marks=()
+        if (job == "train" and place != "optimizer") or (place, job) == ("training", "sweep")
+        else pytest.mark.thorough,
+    )
     for place in PLACES
     for job, unreached in UNREACHED.items()
     if place not in unreached

@@ -7,6 +7,7 @@ the same images, and so do both passes of a SAM step.
 from __future__ import annotations
 
 import warnings
+from bdb import BdbQuit
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -18,6 +19,7 @@ from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import Row, generator, stream_key
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, KnobError, bad_value, check_least
+from dsgd.introspection.user_frames import mark_node
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -219,7 +221,11 @@ class Transform:
         with own_draws(x.device) as seeded:
             for (seed, replica), inputs in zip(draws.rows, x, strict=True):
                 seeded(stream_key(seed, "augment", draws.place, draws.step, replica))
-                found += [self._of_one(one) for one in inputs]
+                try:
+                    found += [self._of_one(one) for one in inputs]
+                except KnobError as error:
+                    mark_node(error, seed, replica)
+                    raise
         return torch.stack(found).to(x).view(x.shape), y
 
     def _of_one(self, x: Tensor) -> Tensor:
@@ -228,6 +234,8 @@ class Transform:
         wanted = f"a function from one input, a tensor of shape {tuple(x.shape)}, to another of that shape"
         try:
             found = torch.as_tensor(self.function(x))
+        except BdbQuit:
+            raise
         except Exception as error:
             raise KnobError("augment", f"got {self.of}, which fails ({error}); expected {wanted}") from error
         if found.shape != x.shape:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bdb import BdbQuit
 from copy import deepcopy
 from typing import Any
 
@@ -33,6 +34,8 @@ def check_sends(run: Run, layout: Layout) -> None:
         if not torch.equal(first, again) or torch.equal(first, moved):
             return
         _first_row(run, Params(start, layout), LONGEST_PAUSE + 1)
+    except BdbQuit:
+        raise
     except Exception:  # it sends, or needs more than the trial has; a fault of its own shows in the first step
         return
     got = f"{type(run.scheme).__name__}, which sends nothing and reads other replicas' rows of p.matrix"

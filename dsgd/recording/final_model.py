@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.modules.tensors import as_real, tensors_of
 from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.errors import ignoring_errors
 from dsgd.storage.inputs import copy_of, given_names
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord, write_model_record
@@ -66,7 +67,7 @@ def _complete(
     for step, leaves in replicas.items():
         if record.needs_data(step):
             # Data that fail to load again must not cost the result. A warm start warns of the missing statistics.
-            with suppress(Exception), filtered_warnings("ignore"):
+            with ignoring_errors(), filtered_warnings("ignore"):
                 tensors = tensors_of(trained_module(run, leaves, None, step, record))
                 recalibrated[step] = own_leaves({name: as_real(tensors[name]) for name in record.buffers})
 

@@ -11,6 +11,7 @@ import os
 import re
 import time
 import warnings
+from bdb import BdbQuit
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from importlib import import_module
@@ -288,6 +289,8 @@ class Tracker:
     def _try(self, do: Callable[[], None]) -> None:
         try:
             do()
+        except BdbQuit:
+            raise
         except (Exception, SystemExit) as error:  # a library may call sys.exit
             self._logger = None
             self.tell(f"tracking by {self.name} ended after {self._step} steps, the run goes on: {_said(error)}")

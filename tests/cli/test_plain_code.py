@@ -272,8 +272,8 @@ def test_an_error_in_training_names_the_line(command, words):
 
 
 def check_frames_of_workers(dsgd_command, words):
-    write(model=MODEL.replace("return", "assert len(x) != 11; return"))
-    status, _, err = dsgd_command("run", *CODE, *SHORT, "batch_size=11", *words)
+    write(bad_model=MODEL.replace("return", "assert len(x) != 11; return"))
+    status, _, err = dsgd_command("run", "--model", "bad_model.py:Net", *CODE[2:], *SHORT, "batch_size=11", *words)
     assert status == 1
     assert FRAME in err
 

@@ -94,7 +94,7 @@ def resume_all(
         told["seconds"] = time.perf_counter() - began
         store = read_store(folder)
         output.say(*(f"warning: {sentence}" for sentence in store.warnings))
-        show_table(folder, jsonable(summary_of(folder, store) | told), str(error or ""), as_json)
+        show_table(folder, jsonable(summary_of(folder, store) | told), error, as_json)
     elif error:
         raise error
     else:

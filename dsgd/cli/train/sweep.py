@@ -164,7 +164,7 @@ def conduct(
     def show(swept: Swept) -> None:
         summary = _summary(settings, shlex.join(command), folder, [*rows_of(swept.folders), *skipped])
         summary |= {"trained": swept.trained, "seconds": time.perf_counter() - began}
-        show_table(folder, summary, str(swept.error or ""), as_json, not flags["no_csv"])
+        show_table(folder, summary, swept.error, as_json, not flags["no_csv"])
 
     if dry_run:
         show_sweep(rows_of(job.place(folder).folders), configs, as_json)
@@ -177,7 +177,9 @@ def conduct(
     execute(job, folder, execution, show)
 
 
-def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool, csv: bool = True) -> None:
+def show_table(
+    folder: Path, summary: dict[str, Any], error: StudyError | None, as_json: bool, csv: bool = True
+) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
     others = 0
     if csv:
@@ -189,7 +191,9 @@ def show_table(folder: Path, summary: dict[str, Any], error: str, as_json: bool,
     output.show(summary, in_print(summary), as_json)
     if others > 0:
         output.say(f"the folder has {others} more run{'s' * (others > 1)}; to see all: dsgd table {argument(folder)}")
-    if failed := error or _failures(summary["runs"]):
+    if error:
+        raise error
+    if failed := _failures(summary["runs"]):
         raise StudyError(failed)
 
 

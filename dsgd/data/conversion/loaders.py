@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from bdb import BdbQuit
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from itertools import islice
@@ -56,6 +57,8 @@ def _batches(loader: Any, name: str) -> Iterator[Any]:
         for batch in complete:
             count += 1
             yield batch
+    except BdbQuit:
+        raise
     except Exception as error:
         # If the loader itself has this batch too, the error is not about a short one.
         if complete is loader or next(islice(loader, count, None), None) is not None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any
 
@@ -15,6 +15,7 @@ import numpy as np
 
 from dsgd.data.conversion.loaders import collated, index_batches
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.errors import ignoring_errors
 
 READ_AGAIN = 16  # examples, to see if a data set draws random numbers
 MOST_EPOCHS = 16  # draws for each example, after which a sampler is taken to have no end
@@ -93,7 +94,7 @@ def _reading_again() -> Iterator[None]:
     """Keep the caller's random numbers as they are. Data that cannot be read twice are no error: one pass is enough."""
     import torch
 
-    with drawing(ANOTHER_SEED, torch.device("cpu")), suppress(Exception):
+    with drawing(ANOTHER_SEED, torch.device("cpu")), ignoring_errors():
         yield
 
 

@@ -28,7 +28,7 @@ from dsgd.data.lazy.workers import Workers
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import generator
-from dsgd.errors import InputError, bad_value
+from dsgd.errors import InputError, bad_value, ignoring_errors
 
 COLUMNS = ("targets", "labels", "_labels", "y", "ys")  # the first three are torchvision's
 PAIRS = ("samples", "_samples", "imgs")  # lists of (file, label)
@@ -45,7 +45,7 @@ REMEDIES = Remedies(
 def offered_labels(dataset: Any, depth: int = 0) -> Iterator[Array]:
     """Yield each array (N,) that may be the labels of the data set, the likeliest first. The caller checks them."""
     for candidate in _candidates(dataset, depth):
-        with suppress(Exception):  # a user's attribute can be anything, and one pass finds the labels anyway
+        with ignoring_errors():  # a user's attribute can be anything, and one pass finds the labels anyway
             labels = np.asarray(candidate)
             if labels.shape != (len(dataset),):
                 continue
@@ -59,7 +59,7 @@ def offered_labels(dataset: Any, depth: int = 0) -> Iterator[Array]:
 def _candidates(dataset: Any, depth: int) -> Iterator[Any]:
     from torch.utils import data
 
-    with suppress(Exception):
+    with ignoring_errors():
         if is_of_hugging_face(dataset):
             plain = dataset.with_format("numpy")  # without the transform
             yield from (plain[name][:] for name in LABELS if name in plain.column_names)
@@ -73,7 +73,7 @@ def _candidates(dataset: Any, depth: int) -> Iterator[Any]:
             held = vars(dataset)
             # Pairs come first: ImageFolder reads from them, and users who filter them leave `targets` as they are.
             for name in PAIRS:
-                with suppress(Exception):
+                with ignoring_errors():
                     yield [label for _, label in held[name]]
             yield from (held[name] for name in COLUMNS if name in held)
             for inner in (held.get(name) for name in WRAPPED if depth < DEEPEST):

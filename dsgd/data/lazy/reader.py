@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import pickle
 import random
+from bdb import BdbQuit
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import InitVar, dataclass, fields
@@ -27,6 +28,7 @@ from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import stream_key
 from dsgd.ensemble.threads import torch_threads
 from dsgd.errors import InputError
+from dsgd.introspection.user_frames import mark_node
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -43,6 +45,7 @@ class Request(NamedTuple):
 
     rows: Indices
     key: int | None = None
+    node: tuple[int, int] | None = None  # the seed and the node of a mini-batch, for errors
 
 
 Read = tuple["Tensor", Array]  # the inputs and the labels as they came, of some requests in turn
@@ -138,7 +141,12 @@ class Reader:
     def _pairs(self, request: Request) -> list[tuple[Any, Any]]:
         if request.key is not None:
             _seed(request.key)
-            return self._batch(request.rows)
+            try:
+                return self._batch(request.rows)
+            except InputError as error:
+                if request.node:
+                    mark_node(error, *request.node)
+                raise
         pairs = []
         for row in request.rows.tolist():
             _seed(stream_key(0, "measured", row))
@@ -204,11 +212,15 @@ def _items(dataset: Any, indices: list[int], name: str) -> list[Any]:
     if _reads_batches(type(dataset)):
         try:
             return list(dataset.__getitems__(indices))
+        except BdbQuit:
+            raise
         except Exception as error:  # one by one, to find the example
             failure = error
     for index in indices:
         try:
             items.append(dataset[index])
+        except BdbQuit:
+            raise
         except Exception as error:
             raise _failed(_name(name, dataset, index), "a data set", error) from error
     if failure:
@@ -241,6 +253,8 @@ def _collated(part: Part, items: list[Any], indices: list[int]) -> list[Any]:
     assert part.collate
     try:
         found = list(unbatched(part.collate(items)))
+    except BdbQuit:
+        raise
     except Exception as error:
         raise _failed(f"{part.name}, examples {indices}", "a collator", error) from error
     if len(found) != len(items):

@@ -93,11 +93,12 @@ class Steps:
         self._keep(replicas, next(stream.reads))
 
     def _requests(self, sampler: Sampler, replicas: Sequence[int], step: int) -> list[Request]:
+        seed = sampler.seed
         if isinstance(sampler, PoissonSampler):  # one by one, so that no collator or batched transform mixes examples
             each = ((j, k, i) for j in replicas for k, i in enumerate(sampler.indices_of(j, step)))
-            return [Request(self.rows[[i]], stream_key(sampler.seed, "transforms", j, step, k)) for j, k, i in each]
+            return [Request(self.rows[[i]], stream_key(seed, "transforms", j, step, k), (seed, j)) for j, k, i in each]
         return [
-            Request(self.rows[sampler.indices_of(j, step)], stream_key(sampler.seed, "transforms", j, step))
+            Request(self.rows[sampler.indices_of(j, step)], stream_key(seed, "transforms", j, step), (seed, j))
             for j in replicas
         ]
 

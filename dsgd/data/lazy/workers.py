@@ -16,6 +16,7 @@ from typing import Any
 
 from dsgd.data.lazy.reader import Read, Reader, Request
 from dsgd.errors import InputError
+from dsgd.introspection.user_frames import keep_trace, trace_of
 from dsgd.platforms import leave_signals_to_parent
 
 SECONDS_TO_EXIT = 30.0  # for a worker that does not even run its threads
@@ -105,7 +106,8 @@ class _Answers:
         try:
             return self.reader.read_in_worker(job)
         except InputError as error:
-            if error.__cause__:
+            keep_trace(error)
+            if error.__cause__ and not trace_of(error):  # an installed data set
                 error.add_note(f"In a worker:\n{''.join(traceback.format_exception(error.__cause__))}")
             return error
 

@@ -25,6 +25,7 @@ from dsgd.ensemble.modules.tensors import as_real, close, differ, row_of, tensor
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.threads import over_parts
 from dsgd.errors import KnobError
+from dsgd.introspection.user_frames import mark_row
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -43,7 +44,7 @@ class Plain:
 
         found: list[Tensor] = []
         with torch.no_grad():
-            self._each(p, lambda i: found.append(self.outputs(x if shared else x[i]).clone()))
+            self._each(p, shared, lambda i: found.append(self.outputs(x if shared else x[i]).clone()))
         return stacked_outputs(found, self.network.targets)
 
     def loss_and_grad(
@@ -56,7 +57,7 @@ class Plain:
             losses[i] = self.backward(grads[i], *examples, None if weights is None else weights[i])
 
         with twice_differentiable(self.real.module) if self.network.derives else nullcontext():
-            self._each(p, take)
+            self._each(p, shared, take)
         return losses, grads
 
     def outputs(self, x: Tensor) -> Tensor:
@@ -110,7 +111,7 @@ class Plain:
         elif network.evaluates:
             real.module.eval()
 
-    def _each(self, p: Params, take: Callable[[int], None]) -> None:
+    def _each(self, p: Params, shared: bool, take: Callable[[int], None]) -> None:
         """Call `take` for every row, with the replica in the module. Keep what the step's first pass changes."""
         real, during = self.real, self.network.during
         buffers = during.buffers if during else None
@@ -122,7 +123,12 @@ class Plain:
                 state = real.state_of(during.owner(i), during.moved) if during else None
                 self.enter(p.matrix[i], None if buffers is None else buffers[i % len(buffers)], state)
                 seeded(during.seed(i) if during else 0)
-                take(i)
+                try:
+                    take(i)
+                except Exception as error:
+                    if not shared:
+                        mark_row(error, i, p.rows)
+                    raise
                 if moves and during:
                     moved[i] = self._buffers(moved)
                     self._note_parameters(p, i)

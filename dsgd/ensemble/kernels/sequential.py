@@ -25,6 +25,7 @@ from dsgd.ensemble.kernels.thread_generators import Spoiled, can_separate, separ
 from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import over_parts, side_by_side, thread_count
+from dsgd.introspection.user_frames import mark_row
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -50,7 +51,7 @@ class InTurn:
             with torch.no_grad():
                 found[i] = worker.outputs(x if shared else x[i])
 
-        self._each(p, take)
+        self._each(p, shared, take)
         return stacked_outputs(found, self.network.targets)
 
     def loss_and_grad(
@@ -70,7 +71,7 @@ class InTurn:
         shape, network = tuple(x.shape[0 if shared else 1 :]), self.network
         compiles = network.arithmetic.compiled and shape not in network.compiled_for
         with side_by_side(1) if compiles and p.rows > 1 and not network.random else nullcontext():
-            self._each(p, take)
+            self._each(p, shared, take)
         if compiles and p.rows > 1:
             network.compiled_for.add(shape)
         return losses, grads
@@ -94,7 +95,7 @@ class InTurn:
             self.network.during.moved.append(moved)
         return True
 
-    def _each(self, p: Params, take: Callable[[Worker, int], None]) -> None:
+    def _each(self, p: Params, shared: bool, take: Callable[[Worker, int], None]) -> None:
         """Call `take` for every row, with the replica's numbers in the module. Keep its buffers where they move."""
         network, during = self.network, self.network.during
         buffers, moved = buffers_of(network, p)
@@ -103,7 +104,12 @@ class InTurn:
             worker.take(p.matrix[i], None if buffers is None else buffers[i % len(buffers)])
             if seeded:
                 seeded(during.seed(i) if during else 0)
-            take(worker, i)
+            try:
+                take(worker, i)
+            except Exception as error:
+                if not shared:
+                    mark_row(error, i, p.rows)
+                raise
 
         def block(draws: Draws, start: int, stop: int) -> None:
             worker = free_worker(network, p.matrix)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import random
 import sys
+from bdb import BdbQuit
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import MISSING, field, fields, make_dataclass
@@ -153,6 +154,8 @@ def _calling(label: str) -> Iterator[None]:
     try:
         with _as_script():
             yield
+    except BdbQuit:
+        raise
     except (Exception, SystemExit) as error:
         said = with_place(str(error), error) if isinstance(error, InputError) else describe_error(error)
         raise InputError(f"{label}: {said}") from error

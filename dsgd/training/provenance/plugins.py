@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import sys
+from bdb import BdbQuit
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from importlib.util import module_from_spec, spec_from_loader
@@ -160,7 +161,7 @@ def _run(plugin: Plugin, registers: bool = True) -> ModuleType:
                     register_part(module, plugin.file, option, name, part_name(plugin.file, name))
             else:
                 loader.exec_module(module)
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, BdbQuit):
         raise
     except BaseException as error:  # a file may raise something that is no Exception, as sys.exit() does
         del sys.modules[plugin.name]

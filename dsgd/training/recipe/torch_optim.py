@@ -6,6 +6,7 @@ step, given that state, and asked for one step.
 
 from __future__ import annotations
 
+from bdb import BdbQuit
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -305,7 +306,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
                 for leaf, part in zip(leaves, small.leaves(gradient[0]).values(), strict=True):
                     leaf.grad = part
                 lasting.step()
-        except KnobError:
+        except (KnobError, BdbQuit):
             raise
         except Exception as error:
             wanted = "a torch optimizer that is created by (parameters, lr=...) and steps without a closure"

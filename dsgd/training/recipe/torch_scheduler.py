@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
+from bdb import BdbQuit
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
@@ -168,7 +169,7 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         for _ in ends:
             scheduler.step()
             rates.append(float(group["lr"]))
-    except KnobError:
+    except (KnobError, BdbQuit):
         raise
     except Exception as error:
         wanted = f"a torch scheduler that takes {len(ends) + 1} steps without looking at a metric"

@@ -59,7 +59,7 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 CONFIG, SUMMARY = "config.yaml", "summary.json"
 PARAMETER_NAMES = "parameter_names"  # in the summary
-METRICS, EVENTS, IDENTITY = "metrics.jsonl", "events.jsonl", "identity.json"
+METRICS, EVENTS = "metrics.jsonl", "events.jsonl"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 
 

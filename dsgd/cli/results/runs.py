@@ -146,6 +146,7 @@ def _of_run(found: Facts) -> str:
     told = (
         "error",
         "stopped_early",
+        "quarantined_nodes",
         "data",
         "execution",
         "seconds",

@@ -29,7 +29,7 @@ from dsgd.training.engine.mixing_matrix import mixing_matrix_of, mixing_run_in
 from dsgd.training.engine.nodes import Nodes, finished_node_names, has_scores, node_data_of, nodes_of
 from dsgd.training.engine.preprocessing_file import load_preprocessing
 from dsgd.training.modifiers import privacy
-from dsgd.training.node_names import node_index, node_names
+from dsgd.training.node_names import node_index, node_label, node_names
 from dsgd.training.run import Run
 from dsgd.training.settings.best import criterion_of
 from dsgd.training.settings.guessed_calls import check_keywords
@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.selections import Selection
 
 MAIN = RESULT_COLUMNS  # its name in 0.2.0
+MOST_NODES = 10  # that a printed result lists
 INTERNAL = {"internal": True}  # fields that the API reference leaves out
 
 
@@ -469,11 +470,14 @@ class Result:
 
     def _reported(self) -> tuple[dict[str, float], list[str]]:
         """Return the numbers to print, and the notes on them."""
+        lost = quarantined_nodes(self)
+        quarantine = [f"Nodes in quarantine, which are not finite and do not count: {lost}."] if lost else []
         if self.best_step is None and not self.stopped_early:
-            return self._last(), []
+            return self._last(), quarantine
         from dsgd.study.analysis.selections import reported_numbers
 
-        return reported_numbers(self._selection(), self.history, self._last())
+        numbers, notes = reported_numbers(self._selection(), self.history, self._last())
+        return numbers, notes + quarantine
 
     def _selection(self) -> Selection:
         """Return the selection that the folder records, unless it is gone or extended; else that of the run."""
@@ -501,3 +505,15 @@ class Result:
         numbers = {name: value for name, value in row.items() if isinstance(value, int | float) and name != "step"}
         main = (*RESULT_COLUMNS, *OWN_TEST_COLUMNS) if self.run and self.run.own_tests else RESULT_COLUMNS
         return {name: numbers[name] for name in main_columns(main, numbers)} or numbers
+
+
+def quarantined_nodes(result: Result) -> str:
+    """List the nodes that a run has lost to quarantine; empty if there are none."""
+    record = result.model_record
+    if not (record and record.quarantine and result.params):
+        return ""
+    nodes = range(len(next(iter(result.params.values()))))
+    others = {*record.counted(result.params, record.last_step), *record.left_out.get(record.last_step, ())}
+    lost = [node for node in nodes if node not in others]
+    labels = ", ".join(node_label(result.run, node) if result.run else str(node) for node in lost[:MOST_NODES])
+    return labels + f" and {len(lost) - MOST_NODES} more" * (len(lost) > MOST_NODES)

@@ -6,6 +6,7 @@ Nothing here is stored, so folders of every release get the same warnings. The t
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +19,7 @@ from dsgd.quantities import number_in
 Rows = Sequence[Mapping[str, Any]]
 
 ROSE, STALLED, OSCILLATES = "loss rose", "loss stalled", "replicas oscillate"
+INITIAL_LOSS = "initial_loss_not_finite"  # the event
 LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model")
 PERSONAL_LOSS = "own_test_loss_replicas_mean"
 UNCHANGED = 0.01  # a loss within this fraction of its initial value has neither risen nor fallen
@@ -26,6 +28,7 @@ EXCESS = 0.2  # the fraction by which one loss must exceed another to count as c
 LEAST_EXCESS = 0.04  # the same excess over the initial loss; near a loss of 0, ratios are noise
 LEAST_CURVATURE = 0.15  # times the learning rate; replicas that only drift apart have about 0.1 or less
 RUNAWAY = 10  # the growth of the consensus distance that counts as an explosion
+EXPLOSION = 10  # the same for the loss
 # Not adapt_then_combine and ad_psgd: mixing after the update, or in random pairs, damps the oscillation, so an excess
 # loss is noise or non-IID drift. Nor a custom algorithm: its order is unknown, and its replicas may differ by design.
 CAN_OSCILLATE = [
@@ -105,6 +108,23 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     elif step >= PATIENCE and first - last < UNCHANGED * abs(first):
         found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
     return found
+
+
+def loss_explosion(rows: Rows) -> str:
+    """Return the evidence that the last finite loss is far above the first; else ""."""
+    for column in LOSSES:
+        losses = [*_curve(rows, column).values()]
+        if losses and losses[-1] > EXPLOSION * max(abs(losses[0]), 1):
+            return f"{column} grew from {losses[0]:.3g} to {losses[-1]:.3g}"
+    return ""
+
+
+def initial_loss_warning(row: Mapping[str, Any]) -> str:
+    """Return a warning if a loss of the evaluation at step 0 is not finite; else ""."""
+    for column in ("train_loss_mean_model", "validation_loss_mean_model", "test_loss_mean_model"):
+        if isinstance(loss := row.get(column), float) and not math.isfinite(loss):
+            return f"warning: {column} is {loss} before the first step; check the data, the model and the loss"
+    return ""
 
 
 def _excess_loss(rows: Rows, initial: float) -> str:

@@ -21,7 +21,12 @@ USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in me
 
 
 class Diverged(FloatingPointError):
-    """Training diverged: a replica or a reference model has parameters that are not finite, after `step` steps."""
+    """Training diverged: a loss or a parameter is NaN or infinite. The message says if it grew or came suddenly.
+
+    `step` is the number of steps taken, and `history` has the evaluations until then. `node` is the node that was hit
+    first, and `indices` is the array of its mini-batch's examples, numbered as in `Result.nodes.indices`. Both are None
+    if they are unknown. `twin` names the reference model, if one has diverged.
+    """
 
     traffic: Any = None  # the ledger of the steps until then, for the run's folder
 
@@ -29,24 +34,18 @@ class Diverged(FloatingPointError):
         super().__init__(sentence)
         self.step = step
         self.twin = twin  # empty if replicas have diverged
+        self.node: int | None = None
+        self.indices: Any = None
+        self.history: list[dict[str, Any]] = []
 
     def row(self) -> dict[str, float]:
         """Return the last row of the run's history."""
         return {"step": self.step, "diverged": 1.0}
 
 
-def not_finite(replicas: Sequence[int], finite: Sequence[bool], steps: int, n: int, also: str = "") -> Diverged:
-    """Return the error that names the replicas that are not finite after `steps` steps; `n` is their total number."""
-    bad = [j for j, ok in zip(replicas, finite, strict=True) if not ok]
-    many = f"{len(bad)}" if len(replicas) == n else f"at least {len(bad)}"
-    return diverged(f"{many} of {n} replicas are", steps, f", the first is replica {bad[0]}", also)
-
-
-def diverged(who: str, steps: int, more: str = "", also: str = "", twin: str = "") -> Diverged:
-    """Return the error that says who diverged and what to change; `also` is a further setting to lower."""
-    lower = f"lower {also} or learning_rate.lr" if also else "lower learning_rate.lr"
-    remedy = lower if steps else "look at the weights that the run begins with, and at the data"
-    return Diverged(f"{who} not finite after {steps} step{'s' * (steps != 1)}{more}; {remedy}", steps, twin)
+def diverged(who: str, steps: int, more: str = "", twin: str = "") -> Diverged:
+    """Return the error that says who is not finite. The backend adds the cause."""
+    return Diverged(f"{who} not finite after {steps} step{'s' * (steps != 1)}{more}", steps, twin)
 
 
 class ConfigError(UserError, ValueError):

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import repeat
 from typing import TYPE_CHECKING
 
 from dsgd.backends.devices import check_device, torch_device, using
+from dsgd.backends.tracing import Tracer
 from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import keep_freed_memory as keep_freed_memory
 from dsgd.ensemble.heap import keeping_freed_memory
@@ -57,7 +60,13 @@ class LocalBackend:
             simulation = Simulation(run, Local(run.n), device)
             room.check(run, layout=simulation.network.layout)
             with side_by_side(threads_for(simulation.multiplications)):
-                return simulate(simulation, observers, world, keeper)
+                tracer = Tracer(run, observers, world, keeper)
+                try:
+                    return simulate(simulation, tracer.observers, world, keeper)
+                except Diverged as error:
+                    del simulation  # the tracer needs its memory
+                    tracer.explain(error, self.device)
+                    raise
 
     def packs(self, runs: Sequence[Run]) -> list[list[int]]:
         """Group the runs that train faster together; each group lists indices into `runs`."""
@@ -80,7 +89,13 @@ class LocalBackend:
             batch = BatchedRuns(runs, device)
             room.check(runs[0], sum(run.n for run in runs), batch.simulations[0].network.layout)
             with side_by_side(threads_for(sum(simulation.multiplications for simulation in batch.simulations))):
-                return simulate_batch(batch, observers, worlds, keepers)
+                tracers = [*map(Tracer, runs, observers, worlds or repeat(None), keepers or repeat(None))]
+                outcomes = simulate_batch(batch, [tracer.observers for tracer in tracers], worlds, keepers)
+                seconds = (time.monotonic() - tracers[0].began) / len(runs)
+                for tracer, outcome in zip(tracers, outcomes, strict=True):
+                    if isinstance(outcome, Diverged) and (tracer.keeper or not keepers):
+                        tracer.explain(outcome, self.device, seconds)
+                return outcomes
 
     def torch_device(self) -> torch.device:
         """Return the torch device. Raise ValueError for cuda on a machine without a GPU."""

@@ -20,6 +20,7 @@ from typing import Any, Protocol
 from dsgd.backends.mixed_gpus import GpuModel
 from dsgd.backends.session import Place as Place
 from dsgd.backends.session import Session
+from dsgd.backends.tracing import Tracer
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.declarations import declared
@@ -29,7 +30,7 @@ from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, GpuError, UserError
 from dsgd.introspection.user_frames import TRACE, ShortTraceback, mark_step
 from dsgd.models.model import ModelTraits
-from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped, complete
+from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.engine.simulation import World
 from dsgd.training.provenance.fingerprint import data_digest
@@ -132,9 +133,8 @@ def supervise(
     """
     if declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
-    audience = Audience(
-        complete(observers), keeper, world, world is not None and (world.last or world.step == run.steps)
-    )
+    tracer = Tracer(run, observers, world, keeper)
+    audience = Audience(tracer.observers, keeper, world, world is not None and (world.last or world.step == run.steps))
     session, left, least = session or Session(), terms.restarts, terms.least or terms.count
     # cuBLAS reads the setting that makes it deterministic only once in a process.
     deterministic = run.deterministic and terms.device != "cpu"
@@ -168,6 +168,10 @@ def supervise(
             shrunk = restarted and len(workers) < terms.count  # the next run asks for all again
             reusable = session.backend is not None and not shrunk and _all_answer(workers, "reset", terms.timeout)
             return result
+        except Diverged as error:
+            session.end_workers()  # the tracer needs their memory
+            tracer.explain(error, "cpu" if terms.device == "cpu" else "auto")
+            raise
         except NcclFailed as failure:
             audience.stop_if_wished(str(failure))
             if terms.insists:
@@ -488,9 +492,7 @@ class Attempt:
         while True:
             before = self.audience.kept_step
             reports = self._reports()
-            if any(
-                report.outcome and report.outcome.kind in ("peer_lost", "gpu_failed", "failed") for report in reports
-            ):
+            if any(report.outcome and report.outcome.kind not in ("done", "stopped") for report in reports):
                 time.sleep(TO_SPEAK_UP)  # for the worker that knows why, and for the first one's last news
                 reports = self._reports()
             outcomes = [report.outcome for report in reports]
@@ -530,7 +532,8 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
     """Raise the error of the first worker that failed. Errors about lost peers come last, as consequences."""
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
-        _, outcome = kinds["diverged"]
+        # In local steps, a worker goes on after another has diverged.
+        outcome = min((one for one in outcomes if one and one.kind == "diverged"), key=lambda one: one.step)
         raise Diverged(outcome.sentence, outcome.step, outcome.twin)
     if failure := kinds.get("gpu_failed") or kinds.get("failed"):
         place, outcome = failure

@@ -67,7 +67,7 @@ def of_run(summary: Mapping[str, Any]) -> str:
     """Format a run's folder, speed, number of workers, main metrics, a dozen others, and the step of an early end."""
     row = summary["metrics"]
     told = ("status", "stopped_early", "run_dir", "steps", "planned_steps", "seconds", "replica_steps_per_second")
-    pace = {name: summary[name] for name in told if name in summary}
+    pace = {name: summary[name] for name in (*told, "quarantined_nodes") if name in summary}
     if "execution" in summary and summary.get("kernels") in ("vmapped", "in_turn", "plain"):
         pace["execution"] = summary["execution"]
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}

@@ -8,11 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.errors import ConfigError
+from dsgd.errors import ConfigError, Diverged
 from dsgd.models.own import Own
 from dsgd.recording.best_model import in_order, read_best
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
+from dsgd.recording.diverged_result import read_diverged
 from dsgd.recording.job import Config
 from dsgd.recording.partial_result import PartialResult
 from dsgd.recording.recorded import Listeners, record, refuse_taken
@@ -49,6 +50,7 @@ from dsgd.storage.run_folder import (
     read_summary,
     steps_of,
 )
+from dsgd.storage.run_state import state_of
 from dsgd.storage.snapshots import TWINS, read_leaves
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.engine.loop import Result
@@ -82,6 +84,9 @@ def train_into(
         refuse_taken(path, ", or continue its run by resume=True" if has_config(path) else "")
         rehearse(run)
         _, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)
+    if isinstance(error, Diverged):  # the backend lacks the evaluations from before a checkpoint
+        first = error.history[0]["step"] if error.history else error.step + 1
+        error.history[:0] = [row for row in read_history(path) if row["step"] < first and "diverged" not in row]
     if error is not None:
         raise error
     return _result(OpenRun(Evidence(path), run))
@@ -90,7 +95,7 @@ def train_into(
 def load(folder: str | Path, run: Run | None = None) -> Result:
     """Return the result of a single finished run, as `dsgd.load` does."""
     path = Path(folder)
-    if run is None or not has_config(path):
+    if run is None or not has_config(path) or _has_diverged(path):
         return result_in(path, run)
     if isinstance(run.model, Own) and ".py:" in str(read_config(path).get("model")):
         # A command has described the model by its file and arguments, which no object of a program equals.
@@ -108,10 +113,12 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
 def result_in(
     path: Path, run: Run | None, code: Mapping[str, Any] | None = None, plugin_files: Sequence[str | Path] = ()
 ) -> Result:
-    """Return the result in a folder that is known to be this run's. Raise ConfigError if it is not finished.
+    """Return the result in a folder that is known to be this run's. Raise ConfigError if it has not ended.
 
     Without a run, the folder's is rebuilt, with the user's code as `import_code` takes it.
     """
+    if has_config(path) and _has_diverged(path):
+        return read_diverged(path, read_summary(path))
     _check_finished(path)
     if run:
         evidence = Evidence(path)
@@ -127,6 +134,11 @@ def result_in(
         outline = check_saved_weights(opened, leaves)
         require(replace(opened, saved=leaves, outline=outline), Purpose.OPEN)
     return _result(replace(opened, code=None), leaves)  # pickle cannot carry modules
+
+
+def _has_diverged(path: Path) -> bool:
+    check_format(path)
+    return has_summary(path) and state_of(read_summary(path)) == "diverged"
 
 
 def _check_finished(path: Path) -> None:

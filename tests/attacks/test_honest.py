@@ -84,7 +84,7 @@ def test_the_message_of_a_diverged_attacker_with_flipped_labels_is_lost(small):
 
 def test_an_honest_replica_that_diverges_still_counts(small):
     run = small(steps=2, attack=SignFlip((0,)), gradient=Spoiling(((0, 0), (0, 2))))
-    with pytest.raises(Diverged, match=r"1 of 4 replicas.*replica 2"):
+    with pytest.raises(Diverged, match=r"^replica 2 is not finite"):
         dsgd.train(run)
     assert dsgd.train(replace(run, not_finite="quarantine")).history[-1]["quarantined"] == 1
     with pytest.raises(Diverged):

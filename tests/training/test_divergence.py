@@ -27,7 +27,7 @@ from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 
 CPU = LocalBackend("cpu")
-SENTENCE = r"\d of 4 replicas are not finite after 2 steps, the first is replica \d; lower learning_rate.lr"
+SENTENCE = r"replica \d (is|and \d more are) not finite after 2 steps; the .* loss grew .*; lower learning_rate.lr"
 
 
 class Seen:

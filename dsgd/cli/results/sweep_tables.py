@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warnings
 from dsgd.cli.results.row_cache import cached_rows
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
+from dsgd.errors import one_line
 from dsgd.quantities import BEST, MAIN_COLUMNS, SWEEP_COLUMNS, Quantity, main_columns, number_in
 from dsgd.recording.stored.opening import mixes_losses
 from dsgd.reports.code_labels import code_labels
@@ -261,9 +262,19 @@ def in_print(summary: Mapping[str, Any]) -> str:
     parts = [
         with_warnings(with_notes(columns([heads, *lines]), notes), [*symptoms, *_far_seeds(ended, names)]),
         *([columns(ill)] if ill else []),
+        *_causes(summary["runs"]),
         f"sweep: {summary['folder']}",
     ]
     return "\n\n".join(parts)
+
+
+def _causes(rows: Sequence[Row]) -> list[str]:
+    """Return a paragraph with the error of the first diverged seed of each setting, if there is any."""
+    lines: dict[str, str] = {}
+    for row in rows:
+        if row["status"] == "diverged" and "error" in row:
+            lines.setdefault(str(_setting(row)), one_line(f"in the run {row['label']}: {row['error']}"))
+    return ["\n".join(lines.values())] if lines else []
 
 
 def _far_seeds(ended: Sequence[Row], names: Sequence[str]) -> list[str]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from dsgd.backends.tracing import TRACING
+from dsgd.diagnosis import INITIAL_LOSS
 from dsgd.recording.display.console import say
 from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
 from dsgd.training.engine.evaluation.measuring_time import SLOW_MEASURING
@@ -24,7 +26,7 @@ def say_workload(runs: Iterable[Run]) -> None:
 
 
 def _say_advice(event: str, **details: object) -> None:
-    if event in (SLOW_MEASURING, NOT_KEPT, UNSTABLE):
+    if event in (SLOW_MEASURING, NOT_KEPT, UNSTABLE, INITIAL_LOSS, TRACING):
         say(str(details["sentence"]))
 
 

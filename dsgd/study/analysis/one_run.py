@@ -48,7 +48,7 @@ def load(
         settings: The settings that select one run of many, as for `Results.select`.
 
     Returns:
-        The trained replicas and the measurements, as `dsgd.train` returns them.
+        The trained replicas and the measurements, as `dsgd.train` returns them. A diverged run has no replicas.
 
     Raises:
         ConfigError: The folder holds no finished run with these settings, or several; or it does not fit `run`.

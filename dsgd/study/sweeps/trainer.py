@@ -22,6 +22,7 @@ from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import PlaceLost
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
+from dsgd.diagnosis import INITIAL_LOSS
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
@@ -256,7 +257,7 @@ class KeptRuns(Execution):
             if name == UNSTABLE and label not in trials and name not in warned:
                 warned.add(name)
                 say(f"{sentence} (first in the run {label})")
-            if name in (NOT_KEPT, "place_lost", "scaling") and sentence not in warned:
+            if name in (NOT_KEPT, INITIAL_LOSS, "place_lost", "scaling") and sentence not in warned:
                 warned.add(sentence)
                 say(str(sentence))
 

@@ -19,7 +19,7 @@ from dsgd.ensemble.params import Params, as_rows, finite
 from dsgd.ensemble.perturbations import Cloud, Noise, cloud
 from dsgd.ensemble.rng import Row, normal_rows
 from dsgd.ensemble.transfers import to_device
-from dsgd.errors import not_finite
+from dsgd.errors import diverged
 from dsgd.gossip import Communicator, Distributed, Quarantine
 from dsgd.gossip.distributed.cloud import SlicedCloud
 from dsgd.gradients import WeightDiversity
@@ -27,6 +27,7 @@ from dsgd.metrics import Split
 from dsgd.training import modifiers
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
 from dsgd.training.feed import Feed, split_on
+from dsgd.training.node_names import node_label
 from dsgd.training.run import Run
 from dsgd.training.task import assumed_order
 
@@ -155,5 +156,6 @@ class Replicas:
 def check_replicas(run: Run, replicas: Sequence[int], finite: Sequence[bool], step: int) -> None:
     """Raise Diverged if one of the `replicas` is neither `finite` nor excluded by a modifier."""
     excluded = {*modifiers.excluded(run)}
-    if not all(sound := [ok or replica in excluded for replica, ok in zip(replicas, finite, strict=True)]):
-        raise not_finite(replicas, sound, step, run.n, run.algorithm_traits.diverges_by)
+    if bad := [replica for replica, ok in zip(replicas, finite, strict=True) if not ok and replica not in excluded]:
+        many = f"{len(bad)}" if len(replicas) == run.n else f"at least {len(bad)}"
+        raise diverged(f"{many} of {run.n} replicas are", step, f", the first is replica {node_label(run, bad[0])}")

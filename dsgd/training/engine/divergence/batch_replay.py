@@ -1,0 +1,83 @@
+"""Pass one replica's mini-batch through the module in plain PyTorch, and say what is not finite first."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from itertools import islice
+
+import numpy as np
+
+from dsgd.ensemble.objective import Batch, Objective, Tilted
+from dsgd.ensemble.params import Params
+from dsgd.training.engine.divergence.origins import Origins
+
+MOST_EXAMPLES = 5  # that a message lists
+
+
+@dataclass(frozen=True)
+class BatchReplay:
+    """A replica's mini-batch, and the parameters (1, d) at which its gradient was taken."""
+
+    batch: Batch
+    params: Params
+
+    @classmethod
+    def of(cls, objective: Objective, params: Params, row: int) -> BatchReplay:
+        """Return one row of a step, with its buffers and random numbers."""
+        batch = objective.inner if isinstance(objective, Tilted) else objective
+        assert isinstance(batch, Batch)
+        during = batch.network.during
+        if during:
+            buffers = None if during.buffers is None else during.buffers[[row]]
+            during = replace(during, rows=[during.rows[row]], buffers=buffers, whole=False)
+        network = replace(batch.network, way="plain", during=during)
+        x, y = (batch.x, batch.y) if batch.shared else (batch.x[row], batch.y[row])
+        return cls(Batch(network, x, y, shared=True), params.like(params.matrix[[row]]))
+
+    def fails(self) -> bool:
+        """True if the loss or its gradient is not finite."""
+        loss, grads = self.batch.loss_and_grad(self.params)
+        return not (loss.isfinite().all() and grads.matrix.isfinite().all())
+
+    def cause(self) -> str:
+        """Say what is not finite first in a batch that fails, and which operation makes it."""
+        with Origins() as origins:
+            loss, _ = self.batch.loss_and_grad(self.params)
+        origin = origins.forward
+        if not self.batch.x.isfinite().all():
+            return "the input is not finite"
+        if not self.batch.y.isfinite().all():
+            return "the label is not finite"
+        if loss.isfinite().all():
+            stage, origin = "the loss is finite, but its gradient is not", origins.backward
+        elif self.batch.logits(self.params).isfinite().all():
+            stage = "the model's output is finite, but the loss is not"
+        else:
+            stage = "the input is finite, but the model's output is not"
+        return f"{stage}, from {origin}" if origin else stage
+
+    def examples(self, indices: np.ndarray) -> str:
+        """Say which examples fail on their own. `indices` (B,) are their numbers in the user's data."""
+        places = np.unique(indices, return_index=True)[1].tolist()
+        failing = list(islice(self._failing(places), MOST_EXAMPLES + 1))
+        if not failing:
+            return "no example was found that causes it alone"
+        if len(failing) == 1:
+            return f"training example {indices[failing[0]]} causes it"
+        listed = ", ".join(map(str, indices[failing[:MOST_EXAMPLES]]))
+        if failing == places[: MOST_EXAMPLES + 1]:
+            return f"it happens with each training example that was tried ({listed})"
+        return f"training examples {listed}{' and more' * (len(failing) > MOST_EXAMPLES)} cause it"
+
+    def _failing(self, places: list[int]) -> Iterator[int]:
+        """Yield the examples that fail alone, by bisection."""
+        chosen = places * 2 if len(places) == 1 else places  # batch normalisation needs two
+        batch = replace(self.batch, x=self.batch.x[chosen], y=self.batch.y[chosen])
+        if not BatchReplay(batch, self.params).fails():
+            return
+        if len(places) == 1:
+            yield places[0]
+        else:
+            yield from self._failing(places[: len(places) // 2])
+            yield from self._failing(places[len(places) // 2 :])

@@ -197,3 +197,26 @@ def test_a_study_shows_the_frames(dsgd_command):
     assert status == 1
     assert "in estimate\n" in err
     assert "Raised after 1 step.\n" in err
+
+
+class Weekdays(torch.nn.Embedding):
+    def forward(self, x):
+        return super().forward(x[:, 0].long())
+
+
+@pytest.mark.parametrize(
+    ("split", "days", "settings", "found"),
+    [
+        (0, 7, {}, "Training example 13, which is on node 1 (Oslo), fails there"),
+        (0, 7, {"metrics": []}, "Training example 13, which is on node 1 (Oslo), fails there"),
+        (1, 7, {}, "A test example, which is on node 1 (Oslo), fails there"),
+        (0, 1, {}, None),  # the model fails on every example
+    ],
+)
+def test_an_error_that_one_example_causes_names_it_and_its_client(split, days, settings, found):
+    clients = {name: tuple((torch.ones(40, 1), torch.arange(40) % 2) for _ in range(2)) for name in ("Oslo", "Lima")}
+    clients["Oslo"][split][0][13] = 7
+    with pytest.raises((IndexError, KnobError)) as raised:
+        dsgd.train(model=Weekdays(days, 2), task=clients, topology=nx.path_graph(clients), steps=9, **settings)
+    notes = "".join(vars(raised.value).get("__notes__", []))
+    assert found in notes if found else "example" not in notes

@@ -14,6 +14,7 @@ from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import user_files
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
+from dsgd.training.validation.failing_examples import finding_example
 from dsgd.training.validation.fit import check, check_fit, mixing
 from dsgd.training.validation.weightless import check_layout, layout_of, weightless
 from topologies import check_schedule
@@ -47,7 +48,8 @@ def check_model(run: Run) -> None:
     The model takes no memory, so that an oversized one gets the right error.
     """
     data = run.task.data.load()
-    _blamed("", lambda: check_fit(run, data, weightless(run)))
+    with finding_example(run):
+        _blamed("", lambda: check_fit(run, data, weightless(run)))
     _blamed("", lambda: check_layout(run, layout_of(run)))
 
 

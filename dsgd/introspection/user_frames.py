@@ -27,6 +27,7 @@ class Trace(NamedTuple):
     moment: str  # the step and the node, as far as they are known
     layer: str
     full_traceback: str
+    example: str = ""  # a sentence on an example that causes it
 
     def frame_lines(self) -> list[str]:
         """Return the frames as Python prints them."""
@@ -37,9 +38,10 @@ class Trace(NamedTuple):
         return [*map(one_line, "".join(StackSummary.from_list(frames).format()).splitlines())]
 
     def place_lines(self) -> list[str]:
-        """Return the sentence with step, node and layer, if any is known."""
+        """Return the sentence with step, node and layer, if any is known, and that on an example."""
         place = ", ".join(filter(None, (self.moment, self.layer)))
-        return [one_line(f"Raised {place}.")] if place else []
+        sentences = place and f"Raised {place}.", self.example
+        return [one_line(sentence) for sentence in sentences if sentence]
 
 
 def is_debugging() -> bool:
@@ -72,6 +74,18 @@ def mark_step(error: Exception, steps: int, label: Callable[[int, int], str] | N
     vars(error)["failed_moment"] = moment
 
 
+def mark_example(error: Exception, sentence: str) -> None:
+    """Record which example causes the error."""
+    vars(error)["failed_example"] = sentence
+
+
+def is_of_pass(error: BaseException) -> bool:
+    """Return True if a model or a user's loss has raised the error."""
+    entries = _entries(_chain(error))
+    in_kernel = any(_module_of(entry).startswith("dsgd.ensemble.kernels") for entry in entries)
+    return in_kernel and bool(_shown(entries))
+
+
 def trace_of(error: BaseException) -> Trace | None:
     """Return the origin of an error; None if it has not passed through a user's code or a torch layer."""
     chain = _chain(error)
@@ -89,7 +103,7 @@ def trace_of(error: BaseException) -> Trace | None:
     if not (shown := _shown(entries)):
         return None
     frames = [(one.filename, one.lineno or 0, one.name, one.line) for one in extract_tb(_linked(shown))]
-    return Trace(frames, moment, _layer(entries), "".join(format_exception(error)))
+    return Trace(frames, moment, _layer(entries), "".join(format_exception(error)), marks.get("failed_example", ""))
 
 
 def keep_trace(error: BaseException) -> None:
@@ -108,6 +122,8 @@ class ShortTraceback:
 
     # `contextmanager` would restore the traceback.
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Diverged) and not is_debugging():  # its frames show only where it was noticed
+            error.__traceback__ = None
         if not isinstance(error, Exception) or not (trace := trace_of(error)):
             return
         vars(error)[TRACE] = trace

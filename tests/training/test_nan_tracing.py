@@ -70,6 +70,10 @@ def naive(outputs, y):
     return -outputs.softmax(dim=-1).log().mean(dim=-1)
 
 
+def naive_mean(outputs, y):
+    return -outputs.softmax(dim=1).log().mean()
+
+
 def squares(outputs, y):
     return (outputs - y[..., None]).square().mean(dim=-1)
 
@@ -131,7 +135,8 @@ SIGN = {"optimizer": Sign, "batch_size": 1}
 SUDDEN = [
     (-5, {"model": Log}, OUTPUT),
     (0, SPREADS, GRADIENT),
-    (1e4, {"loss": naive}, LOSS),
+    thorough(1e4, {"loss": naive}, LOSS),
+    (1e4, {"loss": naive_mean}, LOSS),  # which runs under vmap
     (0, {"algorithm": Signs(), "batch_size": 1}, UPDATE.format("algorithm")),
     thorough(0, {"algorithm": Signs(delayed=True), "batch_size": 1}, UPDATE.format("algorithm")),
     thorough(0, SIGN | {"algorithm": "adapt_then_combine"}, UPDATE.format("optimizer")),

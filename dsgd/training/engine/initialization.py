@@ -23,6 +23,7 @@ from dsgd.training import modifiers
 from dsgd.training.engine.finished_module import Finished
 from dsgd.training.recipe.pretraining import Pretrained, Pretraining, Saved, Scratch, start_module
 from dsgd.training.run import Run
+from dsgd.training.validation.failing_examples import finding_example
 from dsgd.training.validation.fit import check_fit
 from dsgd.training.validation.module_check import checked, in_type, proposed_for, real_module
 from dsgd.training.validation.repeated_builds import build_and_compare
@@ -47,7 +48,7 @@ def start_network(
         avoid_triton_without_compiler()
     kept, start = kept_by(run.model), instead or run.pretraining
     # A check writes to the tensors that it shares, and puts them back. No other thread may read them meanwhile.
-    with PROCESS_STATE if kept else nullcontext():
+    with PROCESS_STATE if kept else nullcontext(), finding_example(run):
         if type(start) is not Scratch:
             module = start_module(start, run.model, data, run.seed, run.dtype)
         elif instead is None:

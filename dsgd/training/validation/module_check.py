@@ -207,21 +207,27 @@ def undone_activation(run: Run) -> str:
     return activation_of(run, data, fitting_loss(run, data))
 
 
-def _numbers(run: Run) -> tuple[float, ...]:
+def first_pass_on_cpu(run: Run, data: DataSet) -> tuple[Plain, torch.Tensor]:
+    """Return the plain loop of a new module on the CPU, and its parameters (d,)."""
     import torch
 
-    data, like = run.task.data.load(), torch.empty(0, dtype=getattr(torch, run.dtype))
+    like = torch.empty(0, dtype=getattr(torch, run.dtype))
+    module = in_type(Scratch().start(sharing(run.model), data, run.seed), like.dtype)
+    start_training(module)
+    run.checks.outline = outline_of(module)
+    real = RealModule(module, declared(ModelTraits, run.model).original, prepare=keeping)
+    network = proposed_for(run, data, module, real)
+    if (found := run.checks.loss) and found.takes_own and not found.only_own:
+        network = proposed_for(run, data, module, real, run.loss)  # the numbers that folders store
+    return Plain(network), row_of(trained(module), network.layout, like)
+
+
+def _numbers(run: Run) -> tuple[float, ...]:
+    data = run.task.data.load()
     try:
         with filtered_warnings("ignore"):  # the run itself will show them
-            module = in_type(Scratch().start(sharing(run.model), data, run.seed), like.dtype)
-            start_training(module)
-            run.checks.outline = outline_of(module)
-            network = proposed_for(run, data, module, real_module(run, module))
-            if (found := run.checks.loss) and found.takes_own and not found.only_own:
-                network = proposed_for(run, data, module, network.real, run.loss)  # the numbers that folders store
-            plain = Plain(network)
-            row = row_of(trained(module), plain.network.layout, like)
-            x, y = _batches(run, data, network, min(EXAMPLES, _size(run, data)), like)[0]
+            plain, row = first_pass_on_cpu(run, data)
+            x, y = _batches(run, data, plain.network, min(EXAMPLES, _size(run, data)), row.new_empty(0))[0]
             outside = numbers_outside(plain.real.start)
             loss, gradient = plain.once(row, x, y)
             repeats = close(plain.once(row, x, y, backward=False)[0], loss)

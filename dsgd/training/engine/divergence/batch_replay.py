@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import islice
+from typing import Any
 
 import numpy as np
 
+from dsgd.ensemble.kernels.criteria import AdaptedLoss
 from dsgd.ensemble.objective import Batch, Objective, Tilted
 from dsgd.ensemble.params import Params
 from dsgd.training.engine.divergence.origins import Origins
+from dsgd.training.recipe.batch_loss import BatchLoss
 
 MOST_EXAMPLES = 5  # that a message lists
 
@@ -31,7 +34,7 @@ class BatchReplay:
         if during:
             buffers = None if during.buffers is None else during.buffers[[row]]
             during = replace(during, rows=[during.rows[row]], buffers=buffers, whole=False)
-        network = replace(batch.network, way="plain", during=during)
+        network = replace(batch.network, way="plain", during=during, criterion=_without_vmap(batch.network.criterion))
         x, y = (batch.x, batch.y) if batch.shared else (batch.x[row], batch.y[row])
         return cls(Batch(network, x, y, shared=True), params.like(params.matrix[[row]]))
 
@@ -81,3 +84,10 @@ class BatchReplay:
         else:
             yield from self._failing(places[: len(places) // 2])
             yield from self._failing(places[len(places) // 2 :])
+
+
+def _without_vmap(loss: Any) -> Any:
+    """Return a loss that gets ordinary tensors, whose values `Origins` can read."""
+    if isinstance(loss, AdaptedLoss):
+        return replace(loss, loss=_without_vmap(loss.loss))
+    return replace(loss, vectorized=False) if isinstance(loss, BatchLoss) else loss

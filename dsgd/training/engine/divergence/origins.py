@@ -19,7 +19,7 @@ from torch.overrides import TorchFunctionMode
 from dsgd.introspection.own_code import is_installed
 
 LONGEST_CODE = 100
-NO_ARITHMETIC = ("view", "frombuffer", "new_full")  # they reinterpret bits, or fill in placeholders
+NO_ARITHMETIC = ("view", "frombuffer", "new_full", "get")  # they reinterpret bits, fill in, or read an attribute
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,8 @@ import numpy as np
 from scipy.sparse import csr_array
 from scipy.sparse.csgraph import breadth_first_order
 
+from dsgd.ensemble.params import Params
+from dsgd.errors import KnobError
 from topologies import MixingMatrix, Sparse, edge_groups
 
 if TYPE_CHECKING:
@@ -77,8 +79,15 @@ class Edges:
     send: Callable[[Tensor, Sparse], Tensor]
     fetch: Callable[[Tensor, Sparse], Tensor]
 
-    def __call__(self, vectors: Sequence[Tensor]) -> list[Tensor]:
-        return [self.send(vector, group) for vector, group in zip(vectors, self.each_group(), strict=True)]
+    def __call__(self, vectors: Sequence[Tensor | Params]) -> list[Any]:
+        if isinstance(vectors, Params):
+            raise KnobError("algorithm", "got one vector in step.exchange; expected a list of step.groups vectors")
+        return [self._exchange(vector, group) for vector, group in zip(vectors, self.each_group(), strict=True)]
+
+    def _exchange(self, vector: Tensor | Params, group: Sparse) -> Tensor | Params:
+        if isinstance(vector, Params):
+            return vector.like(self.send(vector.matrix, group))
+        return self.send(vector, group)
 
     def each_group(self) -> Iterator[Sparse]:
         if self.groups is None:

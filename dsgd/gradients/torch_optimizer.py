@@ -15,9 +15,10 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.perturbations import Noise
-from dsgd.ensemble.state import When
+from dsgd.ensemble.state import When, as_memory
 from dsgd.errors import InputError
 from dsgd.gradients import Gradient
+from dsgd.gradients.estimates import checked_estimate
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.gradients.training import Training
 
@@ -121,7 +122,7 @@ class Wrapped(Optimizer):
         self.base, self.param_groups, self.state = base, base.param_groups, base.state
         self.gradient, self._seed, self._span = gradient, seed, (lr_max, lr_last)
         self._within = Within(module, named, class_counts)
-        self._steps, self._memory = 0, self._method.init(self._within.read())
+        self._steps, self._memory = 0, as_memory(self._method.init(self._within.read()))
 
     def step(self, closure: Any = None, y: Tensor | None = None) -> Any:
         """Take a step, on a mini-batch `step(x, y)` or on a closure's loss `step(closure)`.
@@ -150,11 +151,11 @@ class Wrapped(Optimizer):
         p, at = self._within.read(), When(self._steps, self.param_groups[0]["lr"], *self._span)
         noise = Noise(self._steps, ((self._seed, 0),))
         with self._within.visit(p, objective.look):
-            found = self._method.estimate(objective, p, noise, self._memory, at)
+            found = checked_estimate(self._method, objective, p, noise, self._memory, at)
         self._within.set_gradients(found.grads)
         self.base.step()
         torch.clear_autocast_cache()
-        self._steps, self._memory = self._steps + 1, found.memory
+        self._steps, self._memory = self._steps + 1, as_memory(found.memory)
         return found.loss[0]
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:

@@ -75,3 +75,50 @@ class Weighed(Moving):
         mass = x.matrix[:, :1].abs() + 1
         total = step.mix(as_rows(mass)).matrix * step.average(x.like(mass / mass)).matrix
         return state.at(x.like(step.mix(x.like(mass * x.matrix)).matrix / total))
+
+
+@dataclass(frozen=True)
+class Damsgrad:
+    """Decentralized AMSGrad: Chen, Karimi, Zhao and Li 2021, arXiv 2109.03194."""
+
+    row_wise = True
+
+    def init(self, p):
+        zero, eps = torch.zeros_like(p), torch.full_like(p, 1e-3)
+        return {"m": zero, "v": zero, "v_hat": eps, "u": eps}
+
+    def advance(self, state, step):
+        m, v, old, u = map(state.recall, ("m", "v", "v_hat", "u"))
+        state, g = step.estimate(state)
+        m = 0.9 * m + 0.1 * g
+        v = 0.99 * v + 0.01 * g**2
+        v_hat = torch.max(old, v)
+        x, u = step.mix(state.params), step.mix(u)
+        x -= step.at.lr * m / u.clamp(min=1e-3).sqrt()
+        return state.keep(m=m, v=v, v_hat=v_hat, u=u - old + v_hat).at(x)
+
+
+@dataclass(frozen=True)
+class Delayed:
+    """Holds parameters, gradients, updates and a mix across a step, and sends updates. With `copies` it clones them."""
+
+    copies: bool = False
+    row_wise = True
+
+    def hold(self, vector):
+        return vector.like(vector.matrix.clone()) if self.copies else vector
+
+    def init(self, p):
+        zero = 0 * p
+        return {"x": self.hold(p)} | {name: self.hold(zero) for name in ("g", "u", "older", "mixed")}
+
+    def advance(self, state, step):
+        old = state.memory["algorithm"]
+        state, g = step.estimate(state)
+        x, g = self.hold(state.params), self.hold(g)
+        state, u = step.update(state, g)
+        u = self.hold(u)
+        mixed, older = self.hold(step.mix(u)), self.hold(state.recall("u"))
+        new = (step.mix(x, u) + (x + u) + step.mix(x, -g / 10) + old["x"]) / 4
+        new += (old["older"] + old["mixed"] - old["g"] / 10 + mixed) / 4
+        return state.remember("algorithm", {"x": x, "g": g, "u": u, "older": older, "mixed": mixed}).at(new)

@@ -23,7 +23,7 @@ from dsgd.parallel import Gossip
 from dsgd.training import Cosine, Sgd
 from tests.helpers.doomed import with_timeout
 from tests.helpers.matrices import in_turn
-from tests.helpers.own_algorithms import Median, Squeezed, Weighed
+from tests.helpers.own_algorithms import Damsgrad, Delayed, Median, Squeezed, Weighed
 from tests.helpers.waiting import DEADLINE, until
 
 STEPS = 12
@@ -94,6 +94,8 @@ CASES = {
     "neighbours, directed": {"algorithm": Median(), "topology": {"schedule": "one_peer_exponential"}},
     "clipped": {"aggregation": {"name": "clipped_gossip", "radius": 0.05}, "links": "lossy"},
     "trimmed": {"aggregation": "trimmed_mean", "algorithm": "adapt_then_combine", "topology": COMPLETE, "links": SOME},
+    "a formula": {"algorithm": Damsgrad()},
+    "held updates": {"algorithm": Delayed()},
     "a scalar": {"algorithm": Weighed()},
     "compressed fragments": {
         "algorithm": {"name": "compressed_diloco", "fragments": 3, "delay": 1, "keep": 0.5, "compressor": "top_k"},

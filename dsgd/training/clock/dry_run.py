@@ -141,9 +141,10 @@ def _synchronous_ledger(run: RunSpec, steps: int, parameters: Layout, statistics
     p = Params(torch.zeros(1, parameters.d, dtype=dtype), parameters)
     buffers = {STATISTICS: torch.zeros(1, statistics.d, dtype=dtype)} if statistics.d else {}
     built_in = is_built_in(type(run.scheme))
-    memory = {"optimizer": run.optimizer.init(p), "algorithm": modifiers.algorithm(run).init(p) if built_in else {}}
+    memory = {"algorithm": modifiers.algorithm(run).init(p) if built_in else {}}
+    state = State(p, buffers, memory).remember("optimizer", run.optimizer.init(p))
     shared_buffers = shared_part(statistics, run.local_parameters)
-    rehearsal = Rehearsal(run, State(p, buffers, memory), _Alone(), ((run.seed, 0),), shared_buffers)
+    rehearsal = Rehearsal(run, state, _Alone(), ((run.seed, 0),), shared_buffers)
     return rehearsal.ledger(steps) if built_in else rehearsal.every_step(steps)
 
 

@@ -22,7 +22,7 @@ from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import Row
 from dsgd.ensemble.row_copies import put_rows, rows_of, with_rows
-from dsgd.ensemble.state import Memory, State, When, mapped
+from dsgd.ensemble.state import Memory, State, When, as_memory, mapped, storage_of
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
@@ -235,7 +235,12 @@ class Attendance:
             own = mapped(state, partial(rows_of, places=self.places))
             after = take(own, learner, fresh is not None)
             del own
-            return self._merged(state, after, spend and takes_spare(self.run.optimizer), unshared)
+            return self._merged(state, after, spend and self._has_spare_moments(state), unshared)
+
+    def _has_spare_moments(self, state: State) -> bool:
+        """True if the optimizer's memory may be overwritten. A user's optimizer in a group may keep a tensor twice."""
+        moments = state.memory["optimizer"].values()
+        return takes_spare(self.run.optimizer) and len(set(map(storage_of, moments))) == len(moments)
 
     def _fresh_memory(self, state: State) -> Memory | None:
         """Return the optimizer's memory of one row before its first step, if a newcomer needs it.
@@ -245,7 +250,7 @@ class Attendance:
         memory = state.memory["optimizer"]
         if not (memory and self.anybody and self.newcomers[self.places].any()):
             return None
-        fresh = self.run.optimizer.init(state.params.row(0))
+        fresh = as_memory(self.run.optimizer.init(state.params.row(0)))
         return None if fresh.keys() == memory.keys() else fresh
 
     def _merged(self, before: State, after: State, spend: bool, unshared: bool) -> State:

@@ -10,6 +10,7 @@ from dsgd.ensemble.blocks import over_blocks
 from dsgd.ensemble.params import Layout, Params, stack
 from dsgd.ensemble.state import Memory
 from dsgd.training.recipe.spare import Spare, takes_spare
+from dsgd.training.recipe.updates import checked_update
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -23,7 +24,7 @@ def update_by_copies(
 
     g, w = (stack({name: of[name] for name in names}) for of in (grads, p))
     may = (Spare(grads=True, memory=spare.memory),) if takes_spare(optimizer) else ()
-    own, after = optimizer.update(g, memory, w, lr, *may)
+    own, after = checked_update(optimizer, optimizer.update(g, memory, w, lr, *may), w)
     for name in names:
         torch.mul(own.params[name], own.factor, out=change[name])
     return after

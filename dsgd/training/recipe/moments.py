@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd.ensemble.params import Params, Scaled
-from dsgd.ensemble.state import Memory
+from dsgd.ensemble.state import Memory, as_memory
 from dsgd.errors import KnobError
+from dsgd.training.recipe.updates import checked_update
 
 # `replace(first, second)` gets an optimizer's moments (rows, ...) by their names in its memory, once they hold the
 # step's gradient. `second` are those that it divides by. It returns other values for some of them, and changes none.
@@ -32,14 +33,14 @@ class Replacing:
         # A subclass with another `update` would be trained by the rule of its base.
         owner = next((base for base in kind.__mro__ if vars(base).keys() & {"update", "update_with"}), kind)
         if "update_with" in vars(owner):
-            change, after = self.optimizer.update_with(grads, memory, p, lr, self._named)
-            return change, after
-        change, after = self.optimizer.update(grads, memory, p, lr)
+            result = self.optimizer.update_with(grads, memory, p, lr, self._named)
+            return checked_update(self.optimizer, result, p, "update_with")
+        change, after = checked_update(self.optimizer, self.optimizer.update(grads, memory, p, lr), p)
         if after:
             wanted = "one of dsgd or torch, or one with the method update_with, to mix or borrow its state"
             raise KnobError("optimizer", f"got {kind.__name__}, which names no moments; expected {wanted}")
         return change, after
 
     def _named(self, first: Memory, second: Memory) -> Memory:
-        named = ({self.prefix + name: moment for name, moment in some.items()} for some in (first, second))
+        named = ({self.prefix + name: moment for name, moment in as_memory(some).items()} for some in (first, second))
         return {name.removeprefix(self.prefix): moment for name, moment in self.replace(*named).items()}

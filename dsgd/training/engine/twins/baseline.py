@@ -23,7 +23,7 @@ from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import generator, normal_rows
-from dsgd.ensemble.state import STATISTICS, Memory, State, When, World
+from dsgd.ensemble.state import STATISTICS, Memory, State, When, World, as_memory
 from dsgd.ensemble.transfers import to_device
 from dsgd.gossip import Communicator, Distributed
 from dsgd.gradients import Plain
@@ -36,6 +36,7 @@ from dsgd.training.engine.replicas import Replicas
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.single import BY_EXAMPLE
 from dsgd.training.feed import Feed
+from dsgd.training.recipe.updates import checked_update
 from dsgd.training.run import Run
 from dsgd.training.stepping.step import estimate_gradients
 
@@ -109,7 +110,7 @@ class Baseline:
     def start(self, replicas: State) -> State:
         """Return the baseline at the initial weights, which all replicas have."""
         w = replicas.params.like(replicas.params.matrix[:1].clone())
-        optimizer = self.run.optimizer.init(w.like(w.matrix.repeat(POINTS, 1)))
+        optimizer = as_memory(self.run.optimizer.init(w.like(w.matrix.repeat(POINTS, 1))))
         memory = {SPECTRAL: {"deviations": w.matrix.new_zeros(1, len(self.mu), w.layout.d)}}
         buffers = {name: rows[:1].clone() for name, rows in replicas.buffers.items()}
         return State(w, buffers, memory | {"optimizer": {name: rows[None] for name, rows in optimizer.items()}})
@@ -132,8 +133,9 @@ class Baseline:
             points = points.like(points.matrix + rewritten)
             w, z = w.like(w.matrix + rewritten.mean(dim=0)), z + S.T @ rewritten / POINTS
 
-        update, optimizer = run.optimizer.update(grads, optimizer_rows(state), points, at.lr)
-        del grads, points
+        result = run.optimizer.update(grads, optimizer_rows(state), points, at.lr)
+        update, optimizer = checked_update(run.optimizer, result, points)
+        del grads, points, result
         u = update.params.matrix * update.factor
         del update
         with unrounded_products():

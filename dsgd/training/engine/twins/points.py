@@ -20,6 +20,7 @@ from dsgd.ensemble.state import Memory, When
 from dsgd.ensemble.transfers import to_device
 from dsgd.gossip import Communicator, Distributed
 from dsgd.gradients import Estimate, Gradient, Plain, WeightDiversity
+from dsgd.gradients.estimates import checked_estimate
 from dsgd.gradients.gradient import expected
 from dsgd.training.run import Run
 
@@ -95,11 +96,11 @@ class Around:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         count, offsets = self.offsets(objective, p, noise)
         if not count:
-            return self.method.estimate(objective, p, noise, memory, at)
+            return checked_estimate(self.method, objective, p, noise, memory, at)
         points = (p.like(p.matrix + offset) for offset in offsets)
         if type(self.method) is Plain:
             return Estimate(*expected(objective, p, points, 1 / count), memory)
-        each = (self.method.estimate(objective, point, noise, memory, at) for point in points)
+        each = (checked_estimate(self.method, objective, point, noise, memory, at) for point in points)
         first = next(each)
         loss, grads = first.loss, first.grads
         for found in each:

@@ -138,12 +138,18 @@ def test_what_crosses_replicas_or_is_ambiguous_is_refused(code, kind, words):
 
 def test_vectors_stay_mappings_and_an_update_stays_lazy():
     assert P
-    assert (P == 0) is False
+    assert (P == "text") is False
     assert as_rows(torch.ones(1)) == {"rows": torch.ones(1)}
-    assert Scaled(P, 2.0) == Scaled(P, 1.0) * 2
     assert (2 * U).params is U.params
     assert dict(U)["bias"].equal(Y[:, 4:])
     for vector in (P, U):
         assert pickle.loads(pickle.dumps(vector)).matrix.equal(vector.matrix)
         with pytest.raises(TypeError, match="unhashable"):
             hash(vector)
+
+
+def test_equality_with_numbers_and_vectors_is_elementwise():
+    p = as_rows(torch.tensor([[0.0, 2.0, -3.0]]))
+    assert ((p != 0) * 5).matrix.tolist() == [[0, 5, 5]]
+    assert (Scaled(p, 2.0) == 4).matrix.tolist() == [[False, True, False]]
+    assert (p == abs(p)).matrix.tolist() == [[True, True, False]]

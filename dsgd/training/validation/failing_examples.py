@@ -16,6 +16,7 @@ import numpy as np
 from dsgd.data import DataSet, Examples, Iid
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.ensemble.gpu_errors import is_fatal
+from dsgd.ensemble.kernels import Network
 from dsgd.ensemble.kernels.check import why_watched
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.process_state import filtered_warnings
@@ -24,7 +25,7 @@ from dsgd.introspection.user_frames import is_of_pass, mark_example, trace_of
 from dsgd.training.node_names import node_label, owner_order
 from dsgd.training.run import Run
 from dsgd.training.validation.fit import SMALL, sampler_of
-from dsgd.training.validation.module_check import first_pass_on_cpu
+from dsgd.training.validation.module_check import trial_network
 from dsgd.training.validation.weightless import weightless
 
 if TYPE_CHECKING:
@@ -53,13 +54,13 @@ def _search(run: Run, error: Exception) -> str:
     if why_watched(outline, run.loss) or sum(leaf.numel() for leaf in outline.parameters()) > SMALL:
         return ""
     data = run.task.data.load()
-    plain, row = first_pass_on_cpu(run, data)
+    network, row = trial_network(run, data)
     deadline = time.monotonic() + MOST_SECONDS
 
     def failure(split: Examples, indices: np.ndarray) -> object:
         if time.monotonic() > deadline:
             raise TimeoutError
-        return _failure(plain, row, split, indices)
+        return _failure(network, row, split, indices)
 
     firsts = np.arange(min(len(data.train), MOST_FAILURES))[:, None]
     control = next((first for first in firsts if failure(data.train, first) is None), None)
@@ -80,14 +81,14 @@ def _place(error: Exception) -> object:
     return trace.frames[-1][:2] if trace else type(error)
 
 
-def _failure(plain: Plain, row: Tensor, split: Examples, indices: np.ndarray) -> object:
+def _failure(network: Network, row: Tensor, split: Examples, indices: np.ndarray) -> object:
     """Return the file and line at which the model or the loss fails on these examples; None if they pass."""
     import torch
 
     indices = np.resize(indices, max(2, len(indices)))  # batch normalisation needs two
     x, y = torch.from_numpy(split.x[indices]).to(row), torch.from_numpy(split.y[indices])
     try:
-        plain.once(row, plain.network.inputs(x, y), y, backward=False)
+        Plain(network).once(row, network.inputs(x, y), y, backward=False)
     except Exception as error:
         if is_fatal(error):
             raise

@@ -207,8 +207,8 @@ def undone_activation(run: Run) -> str:
     return activation_of(run, data, fitting_loss(run, data))
 
 
-def first_pass_on_cpu(run: Run, data: DataSet) -> tuple[Plain, torch.Tensor]:
-    """Return the plain loop of a new module on the CPU, and its parameters (d,)."""
+def trial_network(run: Run, data: DataSet) -> tuple[Network, torch.Tensor]:
+    """Return the network of a new module on the CPU, and its parameters (d,)."""
     import torch
 
     like = torch.empty(0, dtype=getattr(torch, run.dtype))
@@ -219,15 +219,16 @@ def first_pass_on_cpu(run: Run, data: DataSet) -> tuple[Plain, torch.Tensor]:
     network = proposed_for(run, data, module, real)
     if (found := run.checks.loss) and found.takes_own and not found.only_own:
         network = proposed_for(run, data, module, real, run.loss)  # the numbers that folders store
-    return Plain(network), row_of(trained(module), network.layout, like)
+    return network, row_of(trained(module), network.layout, like)
 
 
 def _numbers(run: Run) -> tuple[float, ...]:
     data = run.task.data.load()
     try:
         with filtered_warnings("ignore"):  # the run itself will show them
-            plain, row = first_pass_on_cpu(run, data)
-            x, y = _batches(run, data, plain.network, min(EXAMPLES, _size(run, data)), row.new_empty(0))[0]
+            network, row = trial_network(run, data)
+            plain = Plain(network)
+            x, y = _batches(run, data, network, min(EXAMPLES, _size(run, data)), row.new_empty(0))[0]
             outside = numbers_outside(plain.real.start)
             loss, gradient = plain.once(row, x, y)
             repeats = close(plain.once(row, x, y, backward=False)[0], loss)

@@ -254,9 +254,14 @@ def test_texts_may_lack_a_test_set_too_but_not_all():
         per_replica([texts, texts], tests=[[], None])
 
 
-def test_an_error_in_the_data_names_the_client():
+@pytest.mark.parametrize("lazy", [False, True])
+def test_an_error_in_the_data_names_the_client(lazy):
+    mislabelled = clients()
+    mislabelled["Oslo"].tensors[1][4] = -1
+    with pytest.raises(ValueError, match=r"trains\['Oslo'\], example 4: got the label -1"):
+        per_replica(mislabelled, rows("Lima"), lazy=lazy)
     with pytest.raises(ValueError, match=r"trains\['Oslo'\]"):
-        per_replica(clients() | {"Oslo": EMPTY}, rows("Lima"))
+        per_replica(clients() | {"Oslo": EMPTY}, rows("Lima"), lazy=lazy)
 
 
 @pytest.mark.slow

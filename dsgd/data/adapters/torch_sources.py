@@ -119,6 +119,7 @@ def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, token
         notes=form.notes,
         remedies=Remedies(input_remedy(train), STANDARDISE, gaps),
         form={"pad_id": form.pad_id, "open_padding": form.open_padding, "trims": form.trims},
+        name_of=(train.name_of, test.name_of),
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.data.conversion.labels import Kind, converted, kind_of
+from dsgd.data.conversion.labels import Kind, NameOf, converted, kind_of
 from dsgd.data.conversion.scales import large_labels, unscaled_inputs
 from dsgd.data.conversion.token_labels import NOT_SHIFTED
 from dsgd.data.conversion.values import spelt_plainly
@@ -63,11 +63,12 @@ def assembled(
     encoding: Encoding = NO_ENCODING,
     remedies: Remedies = NO_REMEDIES,
     form: Mapping[str, Any] | None = None,
+    name_of: tuple[NameOf, NameOf] = (None, None),
 ) -> DataSet:
     """Return the data set, with labels converted by their kind.
 
     `names` gives the number of each named class. They, `columns`, `notes` and `encoding` make the `Description`.
-    `form` has further fields of the data set, those of padded texts.
+    `form` has further fields of the data set, those of padded texts. `name_of` names each split's examples in errors.
     Labels of the kind "next_token" are shifted already.
 
     Raises:
@@ -77,8 +78,8 @@ def assembled(
     label_shape, shifted = like.shape[1:] if like.ndim > 2 else (), labels == "next_token"
     # All counted pixels of a mini-batch weigh the same, as in torch.
     by_token = labels in ("tokens", "next_token") or (kind == "positions" and bool(label_shape))
-    train = _rounded(train, converted(train.y, kind, "train, example", like, by_token))
-    test = _rounded(test, converted(test.y, kind, "test, example", like, by_token))
+    train = _rounded(train, converted(train.y, kind, "train, example", like, by_token, name_of[0]))
+    test = _rounded(test, converted(test.y, kind, "test, example", like, by_token, name_of[1]))
     if train.shape != test.shape:
         raise InputError(f"test: got examples of shape {test.shape}; expected {train.shape}, as those of train")
     seen = train.x if train.in_memory else train.x[seeded_sample(len(train), LOOKED_AT)]

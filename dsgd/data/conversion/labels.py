@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Literal, get_args
 
 import numpy as np
@@ -59,13 +59,18 @@ def kind_of(y: Array, kind: Kind) -> Targets | Literal["binary"]:
     return "numbers" if y.dtype.kind == "f" else "positions"
 
 
-def converted(y: Array, kind: Targets | Literal["binary"], at: str, like: Array, by_token: bool = False) -> Array:
+NameOf = Callable[[int], str] | None  # names the example of a row, if the rows are joined from several sources
+
+
+def converted(
+    y: Array, kind: Targets | Literal["binary"], at: str, like: Array, by_token: bool = False, name_of: NameOf = None
+) -> Array:
     """Return labels of a kind as a data set holds them; `like` are those of training. Errors name the example.
 
     Where tokens weigh equally (`by_token`), some examples may have no label that counts.
     """
     if kind == "soft" and y.ndim == 1 and like.ndim == 2:  # trained on a teacher's predictions, tested on classes
-        y = converted(y, "classes", at, y)[:, None] == np.arange(like.shape[1])
+        y = converted(y, "classes", at, y, name_of=name_of)[:, None] == np.arange(like.shape[1])
     fits = {"classes": y.ndim == 1, "soft": y.ndim == 2, "positions": y.ndim > 1}.get(kind, True)
     if not fits or not y.size or y.shape[1:] != like.shape[1:]:
         shapes = "one number" if kind == "classes" else "a row of numbers"
@@ -88,7 +93,8 @@ def converted(y: Array, kind: Targets | Literal["binary"], at: str, like: Array,
         raise unlabelled(at.split(",")[0])
     if not fine.all():
         first = int(fine.argmin())
-        raise InputError(f"{at} {first}: {_refusal(y[first], kind, wanted)}")
+        example = name_of(first) if name_of else f"{at} {first}"
+        raise InputError(f"{example}: {_refusal(y[first], kind, wanted)}")
     if kind == "positions":
         return y.reshape(rows.shape).astype(np.int64)
     return y.astype(np.int64) if kind == "classes" else rows

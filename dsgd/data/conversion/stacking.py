@@ -12,7 +12,7 @@ import numpy as np
 
 from dsgd.data.columns import columns_of
 from dsgd.data.conversion.items import Several, row_of, shown
-from dsgd.data.conversion.labels import stacked
+from dsgd.data.conversion.labels import NameOf, stacked
 from dsgd.data.conversion.values import read_input
 from dsgd.data.examples import Examples, Inputs
 from dsgd.ensemble.kernels.arguments import Argument
@@ -29,6 +29,7 @@ class Read:
 
     examples: Examples
     arguments: tuple[Argument, ...]
+    name_of: NameOf = None
 
 
 def read_examples(
@@ -102,4 +103,10 @@ def owned(each: Sequence[Read], names: Sequence[str]) -> Read:
     common = [column for column in parts[0].columns if all(column in part.columns for part in parts)]
     columns = columns_of({column: [value for part in parts for value in part.columns[column]] for column in common})
     joined = Examples(x, y, owners, columns=columns)
-    return Read(joined.subset(generator(0, "owners").permutation(len(y))), each[0].arguments)
+    shuffle = generator(0, "owners").permutation(len(y))
+
+    def name_of(row: int) -> str:
+        owner = owners[shuffle[row]]
+        return f"{names[owner]}, example {shuffle[row] - owners.searchsorted(owner)}"
+
+    return Read(joined.subset(shuffle), each[0].arguments, name_of)

@@ -278,6 +278,7 @@ def _assembled(train: _Split, test: _Split, wishes: Wishes) -> DataSet:
         tokens=tokens,
         arguments=several,
         sha256="to come",
+        name_of=(train.reader.name_of, test.reader.name_of),
         remedies=REMEDIES if first.kind == "float" else replace(REMEDIES, inputs=""),
     )
 

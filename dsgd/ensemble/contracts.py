@@ -19,8 +19,8 @@ def materialize(p: Params) -> Params:
 
 
 def is_vector_like(value: object, p: Params) -> bool:
-    """True if a value is a vector with the shape of the parameters."""
-    return isinstance(value, Params) and value.shape == p.shape
+    """True if a value is a vector with the shape of the parameters, or with one row for all replicas."""
+    return isinstance(value, Params) and (value.shape == p.shape or value.shape == (1, p.layout.d))
 
 
 def bad_return(key: str, component: object, method: str, value: object, expected: str) -> KnobError:

@@ -126,6 +126,45 @@ def test_kept_vectors_are_in_checkpoints(tmp_path):
     assert_goes_on(short_run(algorithm=Delayed(), optimizer=HeavyBall(), gradient=HeavyBall()), tmp_path / "run", [2])
 
 
+@dataclass(frozen=True)
+class MixedMomentum:
+    """It reads its vectors from the memory itself, as it could in 0.5, or else by `recall`."""
+
+    recalls: bool = False
+
+    def init(self, p):
+        return {"m": p.matrix * 0 if self.recalls else p * 0}
+
+    def advance(self, state, step):
+        def momentum():
+            return state.recall("m") if self.recalls else state.memory["algorithm"]["m"]
+
+        state, g = step.estimate(state)
+        state = state.remember("algorithm", {"m": step.mix(momentum()) * 0.9 + g})
+        return state.at(step.mix(state.params) - g.like(momentum().matrix) * 0.1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", [{}, *thorough(LOCAL, TWINS, {"links": CHURN})])
+def test_an_algorithm_gets_the_vectors_of_its_init_back(settings, tmp_path):
+    run = short_run(algorithm=MixedMomentum(), **settings)
+    assert gap(flat(dsgd.train(run)), flat(dsgd.train(run, algorithm=MixedMomentum(recalls=True)))) == 0
+    assert_goes_on(run, tmp_path / "run", [2])
+
+
+def test_an_optimizer_may_return_one_row_for_all():
+    @dataclass(frozen=True)
+    class Drift:
+        def init(self, p):
+            return {}
+
+        def update(self, grads, memory, p, lr):
+            return torch.ones_like(p.row(0)), memory
+
+    first, second = (flat(dsgd.train(short_run(optimizer=Drift(), steps=steps))) for steps in (1, 2))
+    assert gap(second, first + 1) < 1e-12
+
+
 class AskingByEdges(Asking):
     by_edges = True
 

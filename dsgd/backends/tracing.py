@@ -67,7 +67,8 @@ class Tracer:
         if seconds > SHORT_SECONDS and (growth := loss_explosion(self.history)):
             return Finding(growth, grew=True)
         if seconds > LONGEST_SECONDS:
-            return Finding("the run is too long to repeat; resume it from a checkpoint to find the cause")
+            remedy = "resume it from a checkpoint" if self.keeper else "train it with out=, and then resume it"
+            return Finding(f"the run is too long to repeat; to find the cause, {remedy}")
         # From the start is better, since the loss may have grown before the checkpoint.
         saved = self.world
         from_start = seconds * (error.step + 1) / (error.step + 1 - (saved.step if saved else 0))

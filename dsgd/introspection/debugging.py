@@ -1,15 +1,15 @@
 """Find the hooks, prints and breakpoints in a user's code, and the logs in which hooks collect tensors.
 
-No trial can find them: a breakpoint may wait for the first NaN, and a trial under vmap would already fill the logs.
+The code is read, not run: a breakpoint may wait for the first NaN, and a trial under vmap would already fill the logs.
 """
 
 from __future__ import annotations
 
-import ast
 import re
 import sys
 from collections import OrderedDict, defaultdict, deque
-from functools import lru_cache, partial
+from functools import cached_property, partial
+from threading import get_ident
 from types import FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +24,7 @@ HOOK_TABLES = ("_forward_hooks", "_forward_pre_hooks", "_backward_hooks", "_back
 COMPUTING = ("torch", "dsgd", "transformers", "peft", "accelerate")
 REGISTERS_HOOK = re.compile(r"register_\w*hook")
 BREAKPOINTS = frozenset({"breakpoint", "set_trace"})
+SPECIAL_METHODS = ("__call__", "__getitem__", "__getattr__", "__iter__", "__len__", "__contains__", "__enter__")
 CONTAINERS = (list, dict, deque, defaultdict, OrderedDict)
 
 
@@ -51,9 +52,12 @@ def _is_users_hook(hook: Any) -> bool:
     return not is_python or str(function.__module__).partition(".")[0] not in COMPUTING
 
 
-def debugging_call(value: object) -> str:
+def debugging_call(value: object, prints: bool = True) -> str:
     """Return the name of a function by which the user's code in a module or loss looks at tensors; empty if none."""
-    return min(CalledCode(value).names & {*BREAKPOINTS, "print", "register_hook"}, default="")
+    called = CalledCode(value).names
+    if stopping := called & {*BREAKPOINTS, "register_hook"}:
+        return min(stopping)
+    return "print" if prints and "print" in called else ""
 
 
 def has_breakpoint(value: object) -> bool:
@@ -94,7 +98,7 @@ class CalledCode:
 
     def __init__(self, value: object, constructors: bool = False) -> None:
         self.functions: list[FunctionType] = []
-        self.names = {"__call__", "forward", "backward", "build", *["__init__"] * constructors}
+        self.names = {*SPECIAL_METHODS, "forward", "backward", "build", *["__init__"] * constructors}
         self.containers: list[tuple[str, Any, FunctionType | None]] = []
         self.of_layers = set[int]()
         self.hooked = False
@@ -121,6 +125,8 @@ class CalledCode:
             return self._visit_partial(value)
         if kind in (staticmethod, classmethod):
             return [value.__func__]
+        if kind in (property, cached_property):
+            return [value.fget if kind is property else value.func]
         if issubclass(kind, dict):
             return [*filter(callable, dict.values(value))]
         if kind in (list, tuple):
@@ -173,21 +179,17 @@ class CalledCode:
         return tables
 
 
-@lru_cache(maxsize=256)  # every pass asks
-def is_recorder(kind: Any) -> bool:
-    """Return True if a hook of this class returns nothing and writes only to itself, so that it changes no number."""
-    if own_code.is_installed(kind.__module__):
-        return False
-    for function in CalledCode(kind).functions:
-        if (source := own_code.source_of(function.__code__)) is None:
-            return False
-        for node in ast.walk(ast.parse(source)):
-            match node:
-                case ast.Return(ast.expr()) if function is kind.__call__:
-                    return False
-                case ast.Call(called) if ast.unparse(called).endswith(("_", "setattr", "_hook")):
-                    return False
-                case ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()) | ast.AugAssign():
-                    if not ast.unparse(node).startswith("self."):
-                        return False
-    return True
+class PrintSpy:
+    """An output stream that passes everything on, and notes if the thread that has created it writes."""
+
+    def __init__(self, stream: Any) -> None:
+        self.has_printed = False
+        self._stream = stream
+        self._thread = get_ident()
+
+    def write(self, text: str) -> Any:
+        self.has_printed |= get_ident() == self._thread
+        return self._stream and self._stream.write(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)

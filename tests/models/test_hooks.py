@@ -14,7 +14,6 @@ from torch.nn.utils import parametrizations, prune
 import dsgd
 from dsgd.ensemble.kernels.check import why_watched
 from dsgd.introspection import digests
-from dsgd.introspection.debugging import is_recorder
 from dsgd.training.memory.footprint import footprint_of
 
 RUN = {"task": dsgd.data.Digits(40, 20), "n": 3, "steps": 2, "batch_size": 9}
@@ -132,19 +131,33 @@ def test_a_folder_that_counted_the_contents_of_a_log_goes_on(tmp_path, monkeypat
 
 
 def test_a_hook_object_that_changes_numbers_belongs_to_the_replica():
-    class Returns:
-        def __call__(self, layer, inputs, outputs):
-            return outputs * self.scale
+    class Annealing:
+        def __init__(self, layer):
+            self.layer, self.passes, self.slopes = layer, 0, []
 
-    class InPlace:
-        def __call__(self, layer, inputs, outputs):
-            outputs.mul_(self.scale)
-
-    class Assigns:
         def __call__(self, layer, inputs):
-            layer.p = self.scale
+            self.passes += layer.training
+            self.layer.negative_slope = 1 / (1 + self.passes)
+            self.slopes.append(self.layer.negative_slope)
 
-    assert not any(map(is_recorder, (Returns, InPlace, Assigns)))
+    module = nn.Sequential(*net(), nn.LeakyReLU())
+    module[0].register_forward_pre_hook(hook := Annealing(module[-1]))
+    dsgd.train(model=module, metrics=[], **RUN)
+    assert hook.slopes[-6:] == [1 / 2] * 3 + [1 / 3] * 3
+
+
+def test_a_log_that_a_property_reads_counts_in_the_digest():
+    class Scaled(nn.Identity):
+        scale = property(lambda self: log["scale"])
+
+        def forward(self, x):
+            return x * self.scale
+
+    log = {"scale": 1}
+    module = nn.Sequential(hooked(by_key(log)), Scaled())
+    before = digests.digest(module)
+    log["scale"] = 5
+    assert digests.digest(module) != before
 
 
 class Quiet(nn.Linear):
@@ -192,6 +205,16 @@ def printing_loss(outputs, y):
 def test_a_print_shows_plain_tensors(settings, capsys):
     assert dsgd.train(**RUN, **settings).kernels == "plain"
     assert {*capsys.readouterr().out.split()} - {"built"} == {"True"}
+
+
+def test_a_print_that_never_runs_costs_no_speed():
+    class Verbose(Quiet):
+        verbose = False
+
+        def forward(self, x):
+            return super().forward((self.show(x) if self.verbose else x).flatten(1))
+
+    assert dsgd.train(model=Verbose, **RUN).kernels != "plain"
 
 
 def test_fusion_always_overrules_a_print():

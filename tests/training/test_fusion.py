@@ -220,7 +220,7 @@ def test_the_result_says_why_replicas_were_not_fused(reason, passes):
 def test_always_overrides_the_rule_but_not_the_check():
     wide, hooked = (REASONS[reason]["model"] for reason in ("more than 131,072 weights", "has hooks"))
     ways = [dsgd.train(run_of(model, fusion="always", steps=1, n=2)).kernels for model in (wide, hooked)]
-    assert ways == ["vmapped", "plain"]
+    assert ways == ["vmapped", "in_turn"]
 
 
 @pytest.mark.slow

@@ -142,6 +142,7 @@ SUDDEN = [
     thorough(0, SIGN | {"algorithm": "adapt_then_combine"}, UPDATE.format("optimizer")),
     thorough(0, SIGN | {"algorithm": "ad_psgd", "steps": 80}, UPDATE.format("optimizer")),
     thorough(-5, {"augment": [Logarithm()]}, f"the input is not finite{CAUSES}"),
+    thorough(-1e4, {"model": Log, "augment": ["mixup"]}, OUTPUT.removesuffix(CAUSES) + "`"),
     thorough(-5, {"model": Masked}, OUTPUT),
     thorough(-5, {"model": normalised}, OUTPUT),
     thorough(-5, {"model": Log, "lr": 1e-6}, OUTPUT),

@@ -6,10 +6,12 @@ The fast way takes each step from the very numbers that the plain loop had there
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext, redirect_stdout
 from dataclasses import dataclass, field, replace
 from statistics import median
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import is_fatal
@@ -28,9 +30,9 @@ from dsgd.ensemble.modules.tensors import row_of, tensors_of, trained
 from dsgd.ensemble.modules.traits import ModuleTraits
 from dsgd.ensemble.modules.verdict import Fusion, Habits, Verdict, listed
 from dsgd.ensemble.params import Layout, Params
-from dsgd.ensemble.process_state import filtered_warnings
+from dsgd.ensemble.process_state import PROCESS_STATE, filtered_warnings
 from dsgd.errors import KnobError
-from dsgd.introspection.debugging import debugging_call, has_breakpoint, has_hooks
+from dsgd.introspection.debugging import PrintSpy, debugging_call, has_breakpoint, has_hooks
 
 if TYPE_CHECKING:
     import torch
@@ -104,15 +106,18 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
     """
     row, count = row_of(trained(network.module), network.layout, like), min(EXAMPLES, batch_size)
     with tensor_float(False, row.device.type == "cuda"):
-        try:
-            trial = Trial(network, row, batches(count), whole=count == batch_size)
-        except (KnobError, ShapesChange):
-            if count == batch_size:
-                raise
-            trial = Trial(network, row, batches(count := batch_size), whole=True)
+        # A print in a branch that the trial does not take, as under `if verbose`, must not cost the fast paths.
+        spy: Any = PrintSpy(sys.stdout)
+        with PROCESS_STATE, redirect_stdout(spy) if debugging_call(network.module) == "print" else nullcontext():
+            try:
+                trial = Trial(network, row, batches(count), whole=count == batch_size)
+            except (KnobError, ShapesChange):
+                if count == batch_size:
+                    raise
+                trial = Trial(network, row, batches(count := batch_size), whole=True)
         habits = trial.habits
         reason = "plain=True asks for it" if network.way == "plain" else _beyond_fast_ways(network, habits)
-        if reason := reason or why_watched(network.module, network.criterion, network.fusion.setting):
+        if reason := reason or why_watched(network.module, network.criterion, network.fusion.setting, spy.has_printed):
             return Verdict("plain", reason, habits, count)
         # The copies' closures may still reach the real module, and vmap leaves its own tensors in what it calls.
         with trial.real.lent(), drawing(0, row.device):
@@ -124,11 +129,13 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
             return _with_fusion(verdict, network, trial, network.pass_size or batch_size)
 
 
-def why_watched(module: nn.Module, loss: object = None, fusion: str = "auto") -> str:
+def why_watched(module: nn.Module, loss: object = None, fusion: str = "auto", prints: bool = True) -> str:
     """Return why the user must see the plain tensors of one replica after another; empty if nothing looks at them."""
+    if fusion == "always":
+        return ""
     if has_hooks(module):
         return "the module has hooks"
-    if fusion != "always" and (call := debugging_call(module)):
+    if call := debugging_call(module, prints):
         return f"the module calls {call}()"
     return "the loss has a breakpoint" if has_breakpoint(loss) else ""
 

@@ -13,7 +13,7 @@ import sys
 from argparse import Namespace
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection
-from functools import cache
+from functools import cache, cached_property
 from operator import attrgetter, is_
 from types import MemberDescriptorType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.ensemble.modules.tensors import SMALL, checksum, differ, has_memory, in_float64, widened
-from dsgd.introspection.debugging import is_recorder
+from dsgd.introspection.debugging import hook_logs
+from dsgd.introspection.own_code import is_installed
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -59,6 +60,10 @@ class ModuleState:
         self._torch, self._seen = sys.modules["torch"], set[int]()
         self._walk(module, "", 0)
 
+    @cached_property
+    def _hook_logs(self) -> set[int]:
+        return {*hook_logs(self.module)}
+
     def _walk(self, held: Any, path: str, depth: int) -> None:
         if id(held) in self._seen:
             return
@@ -87,8 +92,8 @@ class ModuleState:
         elif access := _access(held):
             self._objects[path] = held, access, access[0](held)
         elif depth < DEEPEST and holds_state(_kind_of(held)):
-            if HOOK_NUMBER.search(path) and is_recorder(_kind_of(held)):  # all replicas share it, like a closure
-                return
+            if HOOK_NUMBER.search(path) and not is_installed(_kind_of(held).__module__):
+                self._seen.update(self._hook_logs)  # all replicas share them, like those in a closure
             if type(held).__dictoffset__:
                 self._walk(vars(held), path, depth + 1)
             for name in _slots(_kind_of(held)):

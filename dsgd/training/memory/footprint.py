@@ -182,7 +182,7 @@ def _network_of(run: Run, data: DataSet, cuda: bool) -> Network:
     if verdict := run.checks.verdicts.get("cuda" if cuda else "cpu"):
         network = replace(network, way=verdict.way, random=verdict.habits.random)
     # The trials run on the CPU, and a module without weights looks as if it were elsewhere.
-    plain = run.plain or why_watched(module, network.criterion, network.fusion.setting)
+    plain = run.plain or why_watched(module, network.criterion, network.fusion.setting, prints=not verdict)
     way = "plain" if plain else "stacked" if network.way == "captured" else network.way
     return replace(network, way=way)
 

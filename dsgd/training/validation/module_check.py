@@ -97,6 +97,8 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
         tried = replace(tried, pass_size=pass_size_of(run, data))
         verdict = verdict_of(tried, lambda count: _batches(run, data, network, count, like), _size(run, data), like)
         checks.verdicts[like.device.type] = verdict
+        if run.compile and verdict.way == "plain" and verdict.reason == why_watched(network.module, network.criterion):
+            warnings.warn(f"compile: has no effect, since {verdict.reason}; fusion=always ignores that", stacklevel=2)
         if not verdict.habits.repeats:
             names = verdict.habits.outside
             given = f"passes that change {listed(names)}" if names else "another loss from the same pass"

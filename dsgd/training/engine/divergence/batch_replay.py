@@ -69,8 +69,8 @@ class BatchReplay:
         if len(failing) == 1:
             return f"training example {indices[failing[0]]} causes it"
         listed = ", ".join(map(str, indices[failing[:MOST_EXAMPLES]]))
-        if failing == places[: MOST_EXAMPLES + 1]:
-            return f"it happens with each training example that was tried ({listed})"
+        if failing == places[: MOST_EXAMPLES + 1]:  # also if the model needs examples that differ
+            return "no single example stands out"
         return f"training examples {listed}{' and more' * (len(failing) > MOST_EXAMPLES)} cause it"
 
     def _failing(self, places: list[int]) -> Iterator[int]:

@@ -30,6 +30,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.traffic import with_ledger
 from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
+from dsgd.training.validation.fit import mixes_examples
 
 GROWTH = 10  # of the loss since the first step
 JUMP = 2  # of the largest weight in the last step
@@ -183,7 +184,8 @@ class Repetition:
                 growth = ""
             if not growth and replay.fails():
                 cause = replay.cause()
-                cause += f"; {replay.examples(indices)}"
+                if not mixes_examples(self.run):
+                    cause += f"; {replay.examples(indices)}"
             elif not growth:
                 method = name_of(self.run.gradient)
                 cause = f"loss and gradient are finite in plain PyTorch, but not by the gradient method {method}"

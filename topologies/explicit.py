@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
@@ -81,6 +82,7 @@ class Explicit:
                 drops_attributes = are_unequal(edges.weighted())
             csr = auto(graph)
         else:
+            _warn_of_labels(given)
             matrix: Any = given if issparse(given) else np.asarray(given)
             csr = square(matrix)
             csr = with_exact_columns(with_exact_sums(csr.astype(np.float64), csr.dtype))
@@ -125,6 +127,12 @@ class Explicit:
 
     def __call__(self, step: int) -> MixingMatrix:
         return _matrix(self)
+
+
+def _warn_of_labels(matrix: Any) -> None:
+    pandas = sys.modules.get("pandas")
+    if pandas and isinstance(matrix, pandas.DataFrame) and all(isinstance(label, str) for label in matrix.index):
+        warn("topology: the labels of the DataFrame are ignored; list any clients in the order of its rows")
 
 
 def _entries(spec: Explicit) -> csr_array:

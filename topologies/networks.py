@@ -36,7 +36,7 @@ from topologies.formats.named_edges import shown
 from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS, edge_rows, matrix_cells, table_cells
 from topologies.formats.tables import check_thousands
 from topologies.link_values import link_values, unmeasured_links, warn_of_zeros
-from topologies.node_names import BY_NAME, Matcher, differences, indices, names_of, overlap, reordering
+from topologies.node_names import BY_NAME, Matcher, differences, indices, listed, names_of, overlap, reordering
 from topologies.randomness import generator
 from topologies.schedules import Schedule
 from topologies.units import RATE, TIME, UNLIMITED, Quantity
@@ -215,6 +215,7 @@ class Custom:
             notes: list[str] = []
             nodes = self._matcher(n, names, clients)
             self._read_for[key] = self._equal_speeds(nodes, notes), notes, *(nodes.names or nodes.aliases)
+            self._warn_of_positions(nodes, names)
         return self._read_for[key]
 
     def _matcher(self, n: int, names: Sequence[str], clients: Sequence[str]) -> Matcher:
@@ -227,6 +228,17 @@ class Custom:
             elif order != sorted(order):
                 names, selects = [names[place] for place in order], False
         return Matcher(n, names, selects, self.legacy is True, clients)
+
+    def _warn_of_positions(self, nodes: Matcher, names: Sequence[str]) -> None:
+        """Warn where a list or a file without names may be meant in another order than that of the nodes."""
+        lists = [knob for knob in (*BY_NODE, *BY_LINK, "stragglers") if isinstance(getattr(self, knob), tuple)]
+        is_selection_moved = bool(nodes.names) and [*nodes.names] != [*names]
+        if (nodes.reordered or is_selection_moved) and (positional := [*nodes.positional, *lists]):
+            order = f"the order of the run's nodes, {listed(nodes.clients)}"
+            warn(f"network: {', '.join(positional)} is read in {order}, and not in that of the names beside it")
+        order_in_graph = reordering(names_of(self._graph), nodes.names)
+        if nodes.selects and order_in_graph != sorted(order_in_graph):
+            warn("network.names lists the graph's nodes in another order, so they swap speeds unless you omit it")
 
     def _equal_speeds(self, nodes: Matcher, notes: list[str]) -> Speeds:
         n, table = nodes.n, dict[str, np.ndarray]()

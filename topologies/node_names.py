@@ -120,6 +120,8 @@ class Matcher:
         self.clients = () if legacy or selects else clients
         self.n, self.names, self.selects, self.legacy = n, () if legacy else names, selects, legacy
         self.aliases: Sequence[str] = ()  # the nodes' names in an earlier file, where the graph has others or none
+        self.reordered = False  # a source lists the clients in another order than that of their nodes
+        self.positional: list[str] = []  # the files that are not matched by name
 
     def match(self, file: str, labels: Sequence[str], size: int) -> tuple[Sequence[int], str] | None:
         """Return each node's position among a file's `size` nodes, and the rule; None if the size does not fit.
@@ -131,16 +133,20 @@ class Matcher:
         plain = [*map(_normalized, labels)]
         if labels and len({*plain}) == size and are_indices(plain, self.names, self.n, file):
             index = {label: place for place, label in enumerate(plain)}
+            self.positional.append(file)
             return [index.get(node, -1) for node in indices(self.n)], BY_INDEX
         if self.lists_clients(labels):
             self.aliases = self.aliases or self.clients
-            return positions(self.clients, labels, "the file"), BY_NAME
+            places = positions(self.clients, labels, "the file")
+            self.reordered |= places != sorted(places)
+            return places, BY_NAME
         names = max(self.names or self.aliases, self.aliases, key=lambda known: overlap(known, labels))
         # If one side only numbers its nodes, and in another way than the other, there are no names to compare.
         if overlap(names, labels) or not (are_numbered(names) or are_numbered(labels)):
             return positions(names, labels, "the file"), BY_NAME
         if size != self.n:
             return None
+        self.positional.append(file)
         self.warn_of_other_clients(file, labels)
         if names and (labels or not (self.selects or all(map(str.isdecimal, names)))):
             got, order = "other" if labels else "no", shown(", ".join(names))
@@ -156,6 +162,6 @@ class Matcher:
 
     def warn_of_other_clients(self, file: str, labels: Sequence[str]) -> None:
         """Warn that a file's names are not matched to the clients, if both have names."""
-        if self.clients and not all(map(str.isdecimal, labels)):
+        if self.clients and (overlap(self.clients, labels) or not all(map(str.isdecimal, labels))):
             found = differences(self.clients, "the data", labels, "the file")
             warn(f"{file}: the names are not the clients' ({found}), so its nodes are taken in their own order")

@@ -29,6 +29,7 @@ from topologies.formats.files import (
     matrix_from_file,
     named_graph_from_file,
     version,
+    warn,
     weights_from_file,
 )
 from topologies.formats.named_edges import WEIGHT, WeightedEdge, shown
@@ -232,7 +233,11 @@ def _matrix(topology: Topology) -> MixingMatrix:
 def _weighted(graph: nx.Graph[int], topology: Topology) -> csr_array:
     rule = ALL_WEIGHTS.get(topology.weights)
     if rule is edge_weights:
-        return weighted_matrix(graph, _weighted_edges(topology), topology.node_names())
+        edges = _weighted_edges(topology)
+        if not edges and str(topology.graph) not in ALL_GRAPHS:
+            got = f"{topology.graph} has no edge attribute or column {WEIGHT!r}"
+            warn(f"topology.weights: {got}, so all edges weigh the same")
+        return weighted_matrix(graph, edges, topology.node_names())
     if rule and rule.__module__.startswith("topologies."):
         return rule(graph)
     csr = with_exact_columns(_exact(csr_array(rule(graph))) if rule else matrix_from_file(topology.weights))

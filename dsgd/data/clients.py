@@ -6,12 +6,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from numbers import Integral
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import numpy as np
 
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.groups import groups_of
 from dsgd.data.partition import ByColumn, Iid, IndexLists, Partition
+
+# Every check of a run asks for them.
+_COLUMN_NAMES: WeakKeyDictionary[DataSet, dict[ByColumn, tuple[str, ...]]] = WeakKeyDictionary()
 
 
 def by_client(given: Mapping[Any, Any] | Sequence[Any]) -> dict[Any, Any]:
@@ -35,10 +39,17 @@ def shard_names(partition: Partition, data: DataSet) -> tuple[str, ...]:
     if type(partition) is IndexLists:
         return partition._named_lists()[0]
     if type(partition) is ByColumn:
+        return _column_names(partition, data)
+    return ()
+
+
+def _column_names(partition: ByColumn, data: DataSet) -> tuple[str, ...]:
+    known = _COLUMN_NAMES.setdefault(data, {})
+    if partition not in known:
         groups, _ = groups_of(partition, data)
         first_examples = np.unique(groups, return_index=True)[1]
-        return tuple(map(_spelled, data.train.columns[str(partition.by)][first_examples].tolist()))
-    return ()
+        known[partition] = tuple(map(_spelled, data.train.columns[str(partition.by)][first_examples].tolist()))
+    return known[partition]
 
 
 def _spelled(value: object) -> str:

@@ -199,10 +199,11 @@ def _shown(entries: Sequence[TracebackType]) -> list[TracebackType]:
 def _forwards(entries: Sequence[TracebackType]) -> Iterator[tuple[TracebackType, Any]]:
     """Yield each entry that is the `forward` of a torch module, with that module."""
     for entry in entries:
-        if entry.tb_frame.f_code.co_name == "forward":
+        code = entry.tb_frame.f_code
+        if code.co_name == "forward" and code.co_argcount:
             from torch import nn
 
-            if isinstance(module := entry.tb_frame.f_locals.get("self"), nn.Module):
+            if isinstance(module := entry.tb_frame.f_locals.get(code.co_varnames[0]), nn.Module):
                 yield entry, module
 
 

@@ -18,7 +18,7 @@ from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.engine.evaluation.trained_model import final_record, left_out_at, trained_module
 from dsgd.training.engine.finished_module import initial_weight_files
 from dsgd.training.engine.initialization import start_network
-from dsgd.training.node_names import clients_of
+from dsgd.training.node_names import placed_clients
 from dsgd.training.recipe.pretraining import Scratch
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def _complete(
 
     snapshots = range(0, record.last_step, run.snapshot_every) if run.snapshot_every else ()
     record = replace(record, left_out=left_out_at(run, [*replicas, *snapshots]), recalibrated=recalibrated)
-    return _with_origins(folder, run, replace(record, clients=clients_of(run)))
+    return _with_origins(folder, run, replace(record, clients=placed_clients(run)))
 
 
 def _with_origins(folder: Path, run: Run, record: ModelRecord) -> ModelRecord:

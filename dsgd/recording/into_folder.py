@@ -12,6 +12,7 @@ from dsgd.errors import ConfigError, Diverged
 from dsgd.models.own import Own
 from dsgd.recording.best_model import in_order, read_best
 from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.display.advice import say_workload
 from dsgd.recording.display.console import say
 from dsgd.recording.diverged_result import read_diverged
 from dsgd.recording.job import Config
@@ -70,9 +71,11 @@ def train_into(
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
     check_trackers(listeners.track)
-    if resume and has_config(path):
-        opened = open_run(path, in_unit_of(path, run))
-        run = opened.run
+    opened = open_run(path, in_unit_of(path, run)) if resume and has_config(path) else None
+    run = opened.run if opened else with_rules(run, old=False)  # it may be the run of an old result
+    if listeners.progress or run.network_decides:
+        say_workload([run])
+    if opened:
         require(opened, Purpose.REPEAT)
         if has_summary(path) and is_complete(path, read_summary(path)) and steps_of(path) == run.steps:
             require(opened, Purpose.SHOW)
@@ -80,7 +83,6 @@ def train_into(
             return with_network(_result(opened), path, run)
         _, error = resume_run(Config(name_like(path.name), run, backend, keeping), opened, listeners)
     else:
-        run = with_rules(run, old=False)  # it may be the run of an old result
         refuse_taken(path, ", or continue its run by resume=True" if has_config(path) else "")
         rehearse(run)
         _, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)

@@ -10,7 +10,7 @@ from typing import Any
 
 from dsgd.errors import ConfigError, InputError, KnobError
 from dsgd.recording.stored.evidence import check_bytes
-from dsgd.recording.stored.opening import ledger_and_run, stored_settings
+from dsgd.recording.stored.opening import ledger_and_run, stored_settings, warn_of_unknown_clients
 from dsgd.storage.files import write_atomically
 from dsgd.storage.input_hashes import check_inputs, copy_with_hashes
 from dsgd.storage.inputs import ANY_ENDING, given_names, placed, renamed
@@ -71,6 +71,8 @@ def clock(run: Run | Result | str | PathLike[str], network: Given | None = None)
 def timeline_in(record: Record, network: NetworkProfile | None, run: Run | None = None) -> Timeline:
     """Return the seconds of the steps that a folder has taken. `run` is its run, if the caller has it."""
     _refuse_none(network)
+    if run is None and network_files(network):
+        warn_of_unknown_clients(record.path, None, network)
     try:
         ledger, known = ledger_and_run(record, run)
         timeline = _stopwatch(known, network).timeline(ledger, record.steps)

@@ -19,13 +19,13 @@ from dsgd.data.clients import shard_names
 from dsgd.data.partition import ByColumn, IndexLists
 from dsgd.data.representatives import source_of
 from dsgd.declarations import declared
-from dsgd.errors import UserError, bad_value
+from dsgd.errors import KnobError, UserError, bad_value
 from dsgd.training.task import Task, marked, mini_batches
 from topologies import NetworkProfile, Schedule
 from topologies.arguments import about
 from topologies.formats.named_edges import shown
 from topologies.networks import Custom
-from topologies.node_names import differences, indices, label, listed, names_of, reordering
+from topologies.node_names import covers, differences, indices, label, listed, names_of, positions, reordering
 
 
 class NameSources(Protocol):
@@ -61,17 +61,20 @@ def node_label(run: NameSources, node: int) -> str:
 
 def node_index(names: Sequence[str], name: str) -> int:
     """Return the index of the node with this name. Raise KnobError if there is none."""
-    if name not in names:
+    if not covers(names, [name]):
         raise bad_value("replica", name, f"an index, or one of {listed(names)}" if names else "an index from 0 on")
-    return names.index(name)
+    return positions([name], names, "the run")[0]
+
+
+def placed_clients(run: NameSources) -> tuple[str, ...]:
+    """Return the key of the client whose data each node has, even if that is the node's index."""
+    clients = _listed_clients(run)
+    return tuple(clients[client] for client in _order(run, clients)) or clients
 
 
 def clients_of(run: NameSources) -> tuple[str, ...]:
     """Return the name of the client whose data each node has; empty if the clients have no names."""
-    clients = _listed_clients(run)
-    if order := _order(run, clients):
-        clients = tuple(clients[client] for client in order)
-    clients = clients or declared(_TaskTraits, run.task)._absent_clients
+    clients = placed_clients(run) or declared(_TaskTraits, run.task)._absent_clients
     return () if clients == indices(len(clients)) else clients
 
 
@@ -107,7 +110,19 @@ def data_orders(run: NameSources) -> list[list[int]]:
 
 def node_batches(run: NameSources, data: DataSet, batch_size: int | None, seed: int) -> Sampler:
     """Create the sampler that gives each node its client's examples."""
+    _check_client_count(run)
     return mini_batches(run.task, data, run.topology.n, batch_size, seed, client_order(run))
+
+
+def _check_client_count(run: NameSources) -> None:
+    """Raise KnobError, with the names that differ, if a named graph has more or fewer nodes than there are clients."""
+    if not (isinstance(run.task.partition, Iid) and may_name_clients(run.task)):
+        return
+    names, clients = names_of(run.topology), shard_names(run.task.partition, run.task.data.load())
+    if names and clients and len(names) != len(clients):
+        got = f"{len(clients)} clients for a graph of {len(names)} nodes"
+        found = differences(names, "the graph", clients, "the data")
+        raise KnobError("task.partition", f"got {got} ({found}); expected one client for each node")
 
 
 def warn_of_unmatched(run: NameSources) -> None:

@@ -238,3 +238,14 @@ def test_folders_keep_the_graph_and_print_no_edges(dsgd_command):
 
     dsgd.sweep(run, out="sweep", **{"topology.weights": ["auto", "lazy"]})
     assert [[*dict(one.shown).values()] for one in dsgd.load_runs("sweep")] == [["auto"], ["lazy"]]
+
+
+def test_a_table_without_the_column_weight_gets_a_warning_and_decimal_commas_are_read(tmp_path):
+    def matrix(name, text):
+        (tmp_path / name).write_text(text)
+        return Topology(str(tmp_path / name), 3, "edge_weights").matrix().toarray().tolist()
+
+    with pytest.warns(UserWarning, match="no edge attribute or column 'weight'"):
+        matrix("other.csv", "source,target,strength\na,b,1.5\nb,c,4\n")
+    german = matrix("german.csv", "source;target;weight\na;b;1,5\nb;c;4\n")
+    assert german == matrix("plain.csv", "source,target,weight\na,b,1.5\nb,c,4\n")

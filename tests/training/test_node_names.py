@@ -82,6 +82,10 @@ DATA = {
     "lazy": lambda order, _: per_replica(clients(order["data"]), tests=clients(order["tests"], 2), lazy=True),
     "held out": lambda order, _: with_validation(per_replica(clients(order["data"]), tests=clients(order["tests"])), 9),
     "some tests": lambda order, _: (clients(order["data"]), clients(order["tests"][:3], 2)),
+    "some validated": lambda order, _: with_validation(
+        per_replica(clients(order["data"]), rows("Lima")),
+        per_replica(clients(order["tests"]), tests=clients(order["validation"][:2], 2)),
+    ),
     "groups": groups,
     "index lists": index_lists,
     "owner": lambda order, tag: table(order["data"], f"{tag}.csv", owner="site"),
@@ -198,6 +202,34 @@ def test_a_graph_without_names_keeps_the_clients_order_and_numbers_stay_indices(
 def test_speeds_find_their_clients(listed, head, settings):
     run = named_run(topology="ring", network={"nodes": speeds(listed, head=head), **settings})
     assert run.network.speeds(5).step_time.tolist() == [*MARKS.values()]
+
+
+def test_a_column_of_the_clients_numbers_or_beside_hosts_is_matched():
+    numbered = {100 + MARKS[name]: rows(name) for name in NAMES}
+    file = written("ids.csv", ("hospital", "step_time (s)"), *((100 + mark, mark) for mark in (5, 3, 4, 1, 2)))
+    run = named_run(task=(numbered, rows("Lima")), topology=nx.path_graph(numbered), network={"nodes": file})
+    assert run.network.speeds(5).step_time.tolist() == [1, 2, 3, 4, 5]
+
+    hosts = [(f"{name}.org", name, MARKS[name]) for name in NAMES[::-1]]
+    links = [(f"{one}.org", f"{other}.org", latency(one, other)) for one in NAMES for other in NAMES if one != other]
+    network = {
+        "nodes": written("hosts.csv", ("node", "site", "step_time (s)"), *hosts),
+        "latency": written("links.csv", ("source", "target", "latency (s)"), *links),
+    }
+    measured = named_run(topology="ring", network=network).network.speeds(5)
+    assert (measured.step_time[0], measured.latency[0, 1]) == (1, latency("Tokyo", "Lima"))
+
+
+def test_a_list_beside_reordered_names_gets_a_warning():
+    with pytest.warns(UserWarning, match="upload is read in the order of the run's nodes, Tokyo, Lima"):
+        named_run(topology="ring", network={"nodes": speeds(NAMES[::-1]), "upload": ["1 Mbit/s"] * 5})
+    with pytest.warns(UserWarning, match="so they swap speeds"):
+        dsgd.Run(topology=nx.Graph(EDGES), network={"nodes": speeds(), "names": NAMES})
+
+
+def test_a_missing_client_is_named():
+    with pytest.raises(ValueError, match="only in the graph: 'Cairo'"):
+        check(named_run(task=(clients(NAMES[:4]), rows("Lima"))))
 
 
 def test_a_file_names_the_nodes_if_nothing_else_does():
@@ -321,7 +353,11 @@ def test_renamed_clients_are_another_run():
 def test_personal_parameters_follow_their_client_into_a_warm_start(source, starts):
     saved = dsgd.train(named_run(task=source, topology="ring", local_parameters=["*bias"]), out="saved")
     start = {"name": "saved", "path": "saved"}
-    result = dsgd.train(named_run(pretraining=start, local_parameters=["*bias"], starts=starts, lr=1e-12))
+    result = dsgd.train(
+        named_run(
+            task=(clients(), rows("Lima")), pretraining=start, local_parameters=["*bias"], starts=starts, lr=1e-12
+        )
+    )
     for place, name in enumerate(NAMES):
         before = saved.model(name if isinstance(source[0], dict) else place)
         torch.testing.assert_close([*result.model(name).parameters()][-1], [*before.parameters()][-1])
@@ -375,6 +411,18 @@ def test_an_older_sweep_keeps_its_assignment_in_added_seeds(capsys, recwarn):
     assert "keeps the assignment of dsgd 0.5" in capsys.readouterr().err
     assert [sizes(dsgd.load(folder))["Cairo"] for folder in Path("old/runs").iterdir()] == [SIZES["Tokyo"]] * 3
     assert "by their position" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_an_older_sweep_keeps_its_speeds_beside_a_network_without_names():
+    def last_rows(seeds):
+        run = dsgd.Run(task=table(NAMES, owner="site"), algorithm="ad_psgd", **SMALL)
+        found = dsgd.sweep(run, network=["lan", {"nodes": speeds()}], seed=range(seeds), out="old")
+        return [history[-1] for history in found.values()]
+
+    with as_0_5():
+        last_rows(1)
+    assert last_rows(2) == last_rows(2)
 
 
 def test_only_an_older_pickle_keeps_the_positions():

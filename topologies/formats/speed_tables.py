@@ -15,14 +15,14 @@ from topologies.arguments import InputError, KnobError, bad_value
 from topologies.custom_graph import CustomGraph
 from topologies.explicit import Explicit
 from topologies.formats.edge_lists import gathered
-from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable
+from topologies.formats.files import GRAPH_FORMATS, is_file_name, named, readable, warn
 from topologies.formats.first_lines import ENDS, OTHER_ENDS, end_columns
 from topologies.formats.header_units import words_of
 from topologies.formats.matrix_files import read_array
 from topologies.formats.named_edges import shown
 from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_json, read_text
-from topologies.node_names import Matcher, indices, overlap
+from topologies.node_names import Matcher, covers, indices, overlap, positions
 from topologies.schedules import Schedule, gossips, topology_of
 from topologies.topology import Topology, cached_by_content
 from topologies.units import RATE, TIME, UNLIMITED, WRITTEN
@@ -76,6 +76,8 @@ def _node_column(path: str, table: Mapping[str, list[str]], nodes: Matcher) -> t
     A column that holds the names of the graph or of the clients does so, whatever its head is.
     """
     keys = [name for name in (*NUMBERING, *sorted(table)) if name in table]
+    if not keys:
+        return "", []
 
     def holding(names: Sequence[str]) -> str | None:
         words = [name for name in names if not name.isdecimal()]
@@ -88,8 +90,14 @@ def _node_column(path: str, table: Mapping[str, list[str]], nodes: Matcher) -> t
     if of_graph is None and of_clients is not None and of_clients != usual:
         if nodes.lists_clients(table[of_clients]):
             key = of_clients
+            if usual is not None and not all(map(str.isdecimal, table[usual])):  # later files may use these names
+                nodes.aliases = [table[usual][row] for row in positions(nodes.clients, table[key], "the file")]
         else:
             nodes.warn_of_other_clients(path, table[of_clients])
+    if key is None:  # numbers count as names only in a column that has them all
+        key = next((name for name in keys if covers(table[name], nodes.clients)), None)
+    if key is None and (unread := [name for name in keys if covers(table[name], nodes.names)]):
+        warn(f"{path}: the column {unread[0]!r} is ignored; if it identifies the nodes, name it node")
     return ("", []) if key is None else (key, _distinct(table[key]))
 
 
@@ -110,7 +118,7 @@ def read_nodes(path: str, columns: Mapping[str, ReadCell], nodes: Matcher) -> tu
             raise bad_value("", ", ".join(lines[0][1]), f"a first line with {wanted}")
         _check_widths(lines)
         table = {name: [cells[place] for _, cells in lines[1:]] for place, name in enumerate(names)}
-        key, labels = _node_column(path, table, nodes)
+        key, labels = _node_column(path, {name: table[name] for name in names if name not in columns}, nodes)
         has_names = bool(nodes.names) or nodes.lists_clients(labels)
         if not has_names and all(map(str.isdecimal, labels)) and (gap := {*range(len(labels))} - {*map(int, labels)}):
             raise InputError(f"got no row for node {min(gap)}; expected the nodes 0 to {len(labels) - 1}, each once")

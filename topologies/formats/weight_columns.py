@@ -44,4 +44,7 @@ def weight_column(text: str, edges: NamedEdges) -> list[str | None]:
         column = header.index(WEIGHT) + has_index
     elif len(rows) < len(edges.pairs) or not any(DATA.fullmatch(row[2]) for row in rows if len(row) > 2):
         return []
-    return ["".join(row[column : column + 1]) or None for row in rows]
+    cells = ["".join(row[column : column + 1]) for row in rows]
+    if separator == ";" and not any("." in cell for cell in cells):  # as spreadsheets write decimal commas
+        cells = [cell.replace(",", ".") for cell in cells]
+    return [cell or None for cell in cells]

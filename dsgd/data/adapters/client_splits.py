@@ -31,7 +31,7 @@ class ClientSplits:
         self.trains = {f"trains[{key!r}]": source for key, source in by_client(trains).items()}
         self.tests = {"test": test}
         self._names = _names(trains)
-        self._test_names: list[str] = []
+        self._test_names = [] if tests is None else self._names
         self._tested: list[int] = []  # the owner of each entry of `tests`
         if tests is None:
             return
@@ -39,7 +39,7 @@ class ClientSplits:
         owners: Sequence[int] = range(len(trains))
         test_names = _names(tests)
         if len(tests) == len(trains):
-            self._test_names = test_names
+            self._test_names = test_names or self._names
             if self._names and test_names and not covers(self._names, test_names):
                 found = differences(self._names, "the training data", test_names, "the test data")
                 warnings.warn(f"tests: the clients' names differ ({found}), so they are paired in order", stacklevel=3)

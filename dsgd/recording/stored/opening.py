@@ -48,6 +48,7 @@ from dsgd.training.run import Run
 from dsgd.training.settings.changed_topology import with_comparable_graphs
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
+from topologies import NetworkProfile, Schedule
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -132,13 +133,19 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
         run = keep_rules(evidence, run, warns)
     elif "task" not in missing:
         run = keep_rules(evidence, run, warns, [from_0_5.NODES])
-    elif warns and from_0_5.may_be_misplaced(evidence, run):
-        say(f"warning: {path} {from_0_5.UNKNOWN_CLIENTS}")
+    elif warns:
+        warn_of_unknown_clients(path, run.topology, run.network)
     if lost := _lost_tables(run):
         if clients := evidence.identity.clients:
             run = replace(run, task=standing_in(run.task, clients))
         missing["task"] = LostTable(f"data: got no file {lost[0]}, on which {path} was trained")
     return OpenRun(evidence, run, "load", missing, code)
+
+
+def warn_of_unknown_clients(path: Path, graph: Schedule | None, network: NetworkProfile | None) -> None:
+    """Warn if an old folder is read without its data, so that its clients cannot be compared with these names."""
+    if from_0_5.may_be_misplaced(Evidence(path), graph, network):
+        say(f"warning: {path} {from_0_5.UNKNOWN_CLIENTS}")
 
 
 def at_checkpoint(opened: OpenRun, checkpoint: Checkpoint | None) -> OpenRun:

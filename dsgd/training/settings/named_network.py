@@ -15,7 +15,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip.links import Links, Table, Together
 from dsgd.gradients import ALL_GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
-from dsgd.training.node_names import NameSources, matched_clients
+from dsgd.training.node_names import NameSources, clients_of, matched_clients
 from dsgd.training.settings.parts import PLAIN, built, named
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import is_namesake
@@ -49,8 +49,12 @@ def on_graph(part: T, graph: Schedule, clients: Sequence[str] | None = None) -> 
 
 def on_nodes(part: Any, run: NameSources) -> Any:
     """Return a network or links whose files are matched with a run's nodes. Only files make it load the data."""
-    has_files = any(one.files() for one in ([part] if isinstance(part, Custom) else tables_in(part)))
-    return on_graph(part, run.topology, matched_clients(run) if has_files else ())
+    clients: Sequence[str] = ()
+    if isinstance(part, Custom) and part.files():
+        clients = matched_clients(run)
+    elif any(table.files() for table in tables_in(part)):
+        clients = clients_of(run)  # also in an older folder, since dsgd 0.5 refused their names here
+    return on_graph(part, run.topology, clients)
 
 
 def tables_in(links: Links) -> list[Table]:

@@ -26,10 +26,10 @@ from dsgd.storage.weight_files import (
     read_weight_file,
     record_beside,
 )
-from dsgd.training.node_names import client_order, clients_of, matched_clients
+from dsgd.training.node_names import client_order, is_by_position, placed_clients
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.recipe.saved_weights import EXPORT
-from topologies.node_names import covers, differences, positions
+from topologies.node_names import covers, differences, indices, positions
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -59,7 +59,7 @@ def keep_local_parameters(run: Run, network: Network, replicas: Sequence[int], m
 
 def saved_replicas(run: Run, nodes: Sequence[int]) -> Sequence[int]:
     """Return the saved run's replica for each of these nodes: that of the same client."""
-    if not isinstance(run.pretraining, Saved) or not (clients := matched_clients(run)):
+    if not isinstance(run.pretraining, Saved) or is_by_position(run.task) or not (clients := placed_clients(run)):
         return nodes
     saved = read_weight_file(Path(run.pretraining.path), verify=False).record.clients
     # A run without recorded names had its clients in the data's order.
@@ -117,11 +117,15 @@ def warn_of_other_model(run: Run, data: DataSet) -> None:
     if file.path.name == ENSEMBLE and record.best_step not in (None, file.step):
         best = f"the model that keep_best has kept (step {record.best_step})"
         warn(f"and starts from its last model (step {file.step}); for {best}, give {file.path.with_name(BEST)}")
-    if record.clients and (run.starts == "own" or staying_local(run, file)):
-        clients = clients_of(run)
-        if not covers(record.clients, clients):
+    if run.starts == "own" or staying_local(run, file):
+        clients = placed_clients(run) or indices(run.n)
+        if record.clients and not covers(record.clients, clients):
             found = differences(record.clients, "that run", clients, "this run")
             warn(f"whose clients have other names ({found}), so its replicas go to the clients in order")
+        elif not record.clients and client_order(run) and run.pretraining.data_sha256() != data.sha256:
+            warn(
+                "which has no names of clients, so its replicas go to your clients in the order in which you list them"
+            )
     if run.starts == "own":
         return
 

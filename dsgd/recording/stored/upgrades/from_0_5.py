@@ -17,6 +17,8 @@ from dsgd.training.provenance.corrections import numbers_on
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_files
+from topologies import NetworkProfile, Schedule
+from topologies.formats.files import is_file_name
 from topologies.networks import Custom
 from topologies.node_names import names_of
 
@@ -38,13 +40,13 @@ def _depends_on_matching(run: Run) -> bool:
     return by_position not in (None, numbers_on(run.network, run.topology, clients_of(run)))
 
 
-def may_be_misplaced(evidence: Evidence, run: Run) -> bool:
+def may_be_misplaced(evidence: Evidence, graph: Schedule | None, network: NetworkProfile | None) -> bool:
     """Return True for an old folder whose clients are not at hand, beside a graph or files that may name them."""
     if NODES.is_new(evidence.identity):
         return False
     try:
         has_clients = evidence.config["task"]["partition"]["name"] in ("iid", "by_column", "index_lists")
-        if not (has_clients and (names_of(run.topology) or network_files(run.network))):
+        if not (has_clients and (names_of(graph) or network_files(network))):
             return False
     except (KeyError, TypeError, OSError, ValueError):  # a damaged configuration, or a lost graph file
         return False
@@ -57,19 +59,20 @@ def _with_assignment(run: Run, old: bool) -> Run:
     return replace(run, task=with_position_rule(run.task, old)) if changes else run
 
 
-def _data_and_graph(config: Mapping[str, Any], parts: Parts) -> str:
-    """Name a run's data and graph. Another graph in an old sweep has no runs to agree with, and is matched by name."""
+def _name_sources(config: Mapping[str, Any], parts: Parts) -> str:
+    """Name a run's data, graph and files of speeds. Others in an old sweep have no runs to agree with."""
     task = config["task"]
     while isinstance(task.get("source"), Mapping):
         task = task["source"]
-    return digest_of(jsonable([task.get("name"), task.get("sha256"), config["topology"]]))
+    files = sorted(filter(is_file_name, (config.get("network") or {}).values()))
+    return digest_of(jsonable([task.get("name"), task.get("sha256"), config["topology"], files]))
 
 
 NODES = Rule(
     concerns=lambda run: may_name_clients(run.task),
     apply=_with_assignment,
     is_new=lambda identity: identity.assignment not in ("", LEGACY),
-    subject=_data_and_graph,
+    subject=_name_sources,
     warning="keeps the assignment of dsgd 0.5 and earlier, which ignored the clients' names, so a node has another "
     "client's data, test set or speed. To match them by name, train in a new folder",
 )

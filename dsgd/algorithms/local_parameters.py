@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dsgd.algorithms.algorithm import Algorithm, Step, initial_memory, losses_at, next_state
+from dsgd.algorithms.algorithm import Algorithm, Step, advance_of, initial_memory, losses_at
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.state import Memory, State
 from dsgd.gossip.shared_part import SharedPart, shared_part
@@ -37,11 +37,11 @@ class KeepingLocal:
 
     def advance(self, state: State, step: Step) -> State:
         if not (part := shared_part(state.params.layout, self.patterns)):  # only buffers are local
-            return next_state(self.inner, state, step)
+            return advance_of(self.inner)(state, step)
         whole = _WholeModel(part, step, state.params)
         loss = partial(losses_at, whole.loss, whole.shared)
         shared_step = replace(step, estimate=whole.estimate, update=whole.update, loss=loss)
-        after = next_state(self.inner, state.at(whole.shared), shared_step)
+        after = advance_of(self.inner)(state.at(whole.shared), shared_step)
         return whole.finished(after)
 
 

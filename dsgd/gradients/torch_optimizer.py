@@ -151,7 +151,7 @@ class Wrapped(Optimizer):
         p, at = self._within.read(), When(self._steps, self.param_groups[0]["lr"], *self._span)
         noise = Noise(self._steps, ((self._seed, 0),))
         with self._within.visit(p, objective.look):
-            found = checked_estimate(self._method, objective, p, noise, self._memory, at)
+            found = checked_estimate(self._method, self._method.estimate(objective, p, noise, self._memory, at), p)
         self._within.set_gradients(found.grads)
         self.base.step()
         torch.clear_autocast_cache()

@@ -155,7 +155,7 @@ def _replace_note(chain: Sequence[BaseException], text: str) -> None:
         if notes := vars(link).get("__notes__"):
             link.__notes__ = [note for note in notes if not isinstance(note, _Note)]
     if text:
-        chain[0].add_note(_Note(text))
+        vars(chain[0]).setdefault("__notes__", []).insert(0, _Note(text))  # any advice stays last
 
 
 def _chain(error: BaseException) -> list[BaseException]:

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor
 
 from dsgd.algorithms import Step
-from dsgd.algorithms.algorithm import initial_memory, next_state
+from dsgd.algorithms.algorithm import advance_of, initial_memory
 from dsgd.algorithms.traits import is_built_in, traits_of
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.ensemble.state import State, When
@@ -63,5 +63,5 @@ def _first_row(run: Run, p: Params, steps: int = STEPS) -> Tensor:
         for t in range(steps):
             at = When(t, SOME_LR, SOME_LR)
             step = Step(estimate=estimate, update=update, at=at, rows=rows, every=1, groups=1, n=run.n, **ways)
-            state = next_state(algorithm, state, step)
+            state = advance_of(algorithm)(state, step)
     return state.params.matrix[0]

@@ -222,7 +222,7 @@ def test_a_failing_or_skipped_search_leaves_the_error_without_advice(monkeypatch
     assert "replica 2; the search for the cause failed (ZeroDivisionError" in str(error_of(run))
     monkeypatch.setattr(tracing, "SHORT_SECONDS", -1)
     monkeypatch.setattr(tracing, "LONGEST_SECONDS", -1)
-    assert str(error_of(run)).endswith("resume it from a checkpoint to find the cause")
+    assert str(error_of(run)).endswith("train it with out=, and then resume it")
     assert str(error_of(run_of(loss=squares, lr=10, measure_every=5))).endswith(ADVICE)
 
 

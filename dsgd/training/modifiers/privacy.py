@@ -13,7 +13,7 @@ from typing import NoReturn
 import numpy as np
 
 from dsgd.algorithms import Algorithm, Centralized, Step
-from dsgd.algorithms.algorithm import initial_memory, next_state
+from dsgd.algorithms.algorithm import advance_of, initial_memory
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data import DataSet, DataSource, Sampler
 from dsgd.data.augmentation import Crop, Cutout, Flip, Transform
@@ -215,7 +215,7 @@ class _OneGradient:
             got = "got step.loss with differential privacy, whose epsilon does not cover a loss without noise"
             raise KnobError("algorithm", f"{got}; expected only step.estimate")
 
-        return next_state(self.inner, state, replace(step, estimate=estimate, loss=loss))
+        return advance_of(self.inner)(state, replace(step, estimate=estimate, loss=loss))
 
 
 PRIVACY = Modifier(

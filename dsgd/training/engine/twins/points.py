@@ -96,11 +96,14 @@ class Around:
     def estimate(self, objective: Objective, p: Params, noise: Noise, memory: Memory, at: When) -> Estimate:
         count, offsets = self.offsets(objective, p, noise)
         if not count:
-            return checked_estimate(self.method, objective, p, noise, memory, at)
+            return checked_estimate(self.method, self.method.estimate(objective, p, noise, memory, at), p)
         points = (p.like(p.matrix + offset) for offset in offsets)
         if type(self.method) is Plain:
             return Estimate(*expected(objective, p, points, 1 / count), memory)
-        each = (checked_estimate(self.method, objective, point, noise, memory, at) for point in points)
+        each = (
+            checked_estimate(self.method, self.method.estimate(objective, point, noise, memory, at), point)
+            for point in points
+        )
         first = next(each)
         loss, grads = first.loss, first.grads
         for found in each:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache
@@ -149,8 +150,9 @@ class Replicas:
 
     def check(self, loss: Tensor, step: int) -> None:
         """Raise Diverged if a loss (rows,) is not finite. A GPU would have to wait, so there measurements check."""
-        if self.run.not_finite == "stop" and not loss.is_cuda and not (flags := loss.isfinite()).all():
-            check_replicas(self.run, self.communicator.rows, flags.tolist(), step)
+        # A sum is one operation, whereas `isfinite` takes several.
+        if self.run.not_finite == "stop" and not loss.is_cuda and not math.isfinite(loss.sum().item()):
+            check_replicas(self.run, self.communicator.rows, loss.isfinite().tolist(), step)
 
 
 def check_replicas(run: Run, replicas: Sequence[int], finite: Sequence[bool], step: int) -> None:

@@ -122,7 +122,7 @@ def _user_frames(error: BaseException) -> list[str]:
     if not USER_FILES or isinstance(error, KeyboardInterrupt | BdbQuit) or not (trace := trace_of(error)):
         return []
     # The message alone locates an error at the top level of a file.
-    in_function = any(file in USER_FILES and function != "<module>" for file, _, function, _ in trace.frames)
+    in_function = any(file in USER_FILES.values() and function != "<module>" for file, _, function, _ in trace.frames)
     if in_function or trace.layer:
         return [*trace.frame_lines(), *trace.place_lines()]
     return []

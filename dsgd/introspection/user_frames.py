@@ -31,10 +31,11 @@ class Trace(NamedTuple):
 
     def frame_lines(self) -> list[str]:
         """Return the frames as Python prints them."""
+        paths = {name: path for path, name in USER_FILES.items()}
         frames = []
         for file, number, function, source in self.frames:
             # A worker may lack the file or the notebook's cell.
-            frames.append((USER_FILES.get(file, file), number, function, source or getline(file, number)))
+            frames.append((file, number, function, source or getline(paths.get(file, file), number)))
         return [*map(one_line, "".join(StackSummary.from_list(frames).format()).splitlines())]
 
     def place_lines(self) -> list[str]:
@@ -102,7 +103,10 @@ def trace_of(error: BaseException) -> Trace | None:
     entries = _entries(chain)
     if not (shown := _shown(entries)):
         return None
-    frames = [(one.filename, one.lineno or 0, one.name, one.line) for one in extract_tb(_linked(shown))]
+    frames = []
+    for frame in extract_tb(_linked(shown)):
+        file = USER_FILES.get(frame.filename, frame.filename)  # on a worker, a plug-in has another absolute path
+        frames.append((file, frame.lineno or 0, frame.name, frame.line))
     return Trace(frames, moment, _layer(entries), "".join(format_exception(error)), marks.get("failed_example", ""))
 
 

@@ -129,6 +129,11 @@ def warn_of_unmatched(run: NameSources) -> None:
     """Warn if both the graph and the data have names, and a node does not have the client of its name."""
     names = names_of(run.topology)
     clients = clients_of(run) if names else ()
+    if names and not clients and _has_lost_names(run.task):
+        remedy = "to keep them in a custom data set, derive its examples by dataclasses.replace"
+        warnings.warn(
+            f"task: the training examples lack the clients' names, so they go by position; {remedy}", stacklevel=2
+        )
     if not clients or reordering(names, clients) == [*range(len(names))]:
         return
     if reordering(names, clients):
@@ -137,6 +142,15 @@ def warn_of_unmatched(run: NameSources) -> None:
         cause = f"the clients' names are not the graph's ({differences(names, 'the graph', clients, 'the data')})"
     pairs = [f"{shown(client)} on {shown(name)}" for name, client in zip(names, clients, strict=True) if name != client]
     warnings.warn(f"task: {cause}, so the clients are placed in their own order: {listed(pairs)}", stacklevel=2)
+
+
+def _has_lost_names(task: Task) -> bool:
+    """Return True if the training examples' owners have no names, unlike those of the test set or of wrapped data."""
+    data, source = task.data.load(), source_of(task.data)
+    if not isinstance(task.partition, Iid) or data.train.owners is None or data.train.columns.owner_names:
+        return False
+    other = source.data.train if isinstance(source, Own) else data.test
+    return bool(other.columns.owner_names)
 
 
 def may_name_clients(task: Task) -> bool:

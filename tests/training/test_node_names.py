@@ -5,6 +5,7 @@ import json
 import pickle
 import random
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import networkx as nx
@@ -15,8 +16,10 @@ from torch.nn.functional import cross_entropy
 from torch.utils.data import DataLoader, TensorDataset
 
 import dsgd
-from dsgd.data import per_replica, with_validation
+from dsgd.data import Examples, per_replica, with_validation
 from dsgd.gossip.links.links import present_in
+from dsgd.reports.run import replicas_table
+from dsgd.storage.run_record import read_record
 from dsgd.training import node_names as naming
 from dsgd.training.engine.evaluation.local_test_sets import own_examples
 from dsgd.training.node_names import node_names
@@ -227,6 +230,13 @@ def test_a_list_beside_reordered_names_gets_a_warning():
         dsgd.Run(topology=nx.Graph(EDGES), network={"nodes": speeds(), "names": NAMES})
 
 
+def test_examples_that_have_lost_their_names_get_a_warning():
+    data = per_replica(clients(), tests=clients()).load()
+    rebuilt = replace(data, train=Examples(data.train.x, data.train.y, data.train.owners))
+    with pytest.warns(UserWarning, match="lack the clients' names"):
+        check(named_run(task=rebuilt))
+
+
 def test_a_missing_client_is_named():
     with pytest.raises(ValueError, match="only in the graph: 'Cairo'"):
         check(named_run(task=(clients(NAMES[:4]), rows("Lima"))))
@@ -328,6 +338,8 @@ def test_the_slow_site_of_a_table_gets_the_fewest_gradients(dsgd_command):
         "run", *data.split(), "algorithm=ad_psgd", "network=lan", "network.nodes=speeds.csv", "--out", "run"
     )
     assert "% (node Tokyo) to " in str(output)
+    last = replicas_table(read_record(Path("run"))).rows[-1]  # as in replicas.csv
+    assert (last[1], last[-1]) == (4, "Tokyo")
     result = dsgd.load("run")
     slowest = result.run.gradient_counts(20).argmin()
     assert {*result.nodes.indices[slowest]} <= {*range(SIZES["Tokyo"])}

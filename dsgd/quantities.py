@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 HIGHER, LOWER = 1, -1
+UNITS = ("epoch", "round")  # the columns that count the progress of a run beside its steps
 BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
 BEST = "best."  # before a column's name: its value at the best step
 FULL_EPSILON = "full_length_epsilon"
@@ -135,7 +136,9 @@ QUANTITIES = {
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
     "^(full_length_)?epsilon$": Quantity(0, 0),
-    "step|epoch|lr|seconds|message_age|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
+    "step|epoch|round|lr|seconds|message_age|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(
+        0, 0
+    ),
 }
 
 

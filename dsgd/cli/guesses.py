@@ -32,7 +32,18 @@ SETTING = r"[+~]*[A-Za-z][-\w./]*=.*"
 OPTION = r"--?[A-Za-z].*"
 SAM = r"(?<!\S)(dsgd |--[-\w]+ |[-\w.]+=|--)?(\w+,)*sam(,\w+)*(?!\S)"  # an argument with sam among its values
 SELECTS = {"plot": "--hue", "table": "--rows"}  # the options that select runs by a setting
-SCALARS = ("lr", "n", "seed", "steps", "epochs", "batch_size", "local_steps", "task.partition.alpha")
+SCALARS = (
+    "lr",
+    "n",
+    "seed",
+    "steps",
+    "epochs",
+    "rounds",
+    "batch_size",
+    "local_steps",
+    "local_epochs",
+    "task.partition.alpha",
+)
 COLUMNS = ("--x", "--y", "--maximize", "--minimize")  # the options whose value is a column of the measurements
 
 
@@ -297,6 +308,6 @@ def _resumed(words: list[str], options: Mapping[str, Any]) -> list[str]:
     """Return the arguments of `dsgd resume`, which has these options, for those of `dsgd run --resume`."""
     pairs = list(_split(list(words), options))
     folders = [value for option in ("--resume", "--out") for name, value in pairs if name == option]
-    settings = [word for word in words if re.match(r"(steps|epochs|seconds|backend[\w.]*)=", word)]
+    settings = [word for word in words if re.match(r"(steps|epochs|rounds|seconds|backend[\w.]*)=", word)]
     flags = [word for pair in pairs if pair[0] in options for word in pair if word]
     return [next((one for one in folders if one.lower() not in ("", "true")), "RUN_DIR"), *settings, *flags]

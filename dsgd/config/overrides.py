@@ -14,7 +14,7 @@ from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
 from dsgd.training.settings.changed_topology import overridden_topology
 from dsgd.training.settings.dotted_keys import BARE as BARE
 from dsgd.training.settings.dotted_keys import mapping_at, with_value
-from dsgd.training.settings.length import LENGTHS
+from dsgd.training.settings.length import ALTERNATIVES
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
@@ -25,9 +25,10 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
     overrides = sorted(_without_replaced(overrides), key=_rank)
     result, problems = _applied(yielding_to(_applied({}, overrides)[0], config), overrides)
     overridden = [*map(key_of, overrides)]
-    for key, rival in permutations(LENGTHS, 2):
-        if key in overridden and rival not in overridden and result.get(key) is not None:
-            result.pop(rival, None)
+    for lengths in ALTERNATIVES:
+        for key, rival in permutations(lengths, 2):
+            if key in overridden and rival not in overridden and result.get(key) is not None:
+                result.pop(rival, None)
     if "topology" in result and "topology" not in overridden:
         try:
             result["topology"] = overridden_topology(config.get("topology"), result["topology"])

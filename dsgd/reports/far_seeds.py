@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 # A cost moves in whole evaluations, so two seeds often agree exactly.
-COST = re.compile(r"(?<![^_.])(?:step|epoch|lr|bytes|seconds)(?![^_])")
+COST = re.compile(r"(?<![^_.])(?:step|epoch|round|lr|bytes|seconds)(?![^_])")
 LEAST_SHARE = 0.05  # a smaller gap in a share, such as an accuracy near chance, does not matter
 WIDER_GAP = 0.4  # in place of LEAST_GAP: losses, distances and eigenvalues vary more between seeds than shares do
 

@@ -9,9 +9,10 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, Quantity, number_in
+from dsgd.quantities import BESIDE_METRICS, UNITS, Quantity, number_in
 from dsgd.reports.plots import Series, runs_note, traces
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
+from dsgd.storage.run_folder import unit_of
 from dsgd.targets import clipped, quantity_in
 
 if TYPE_CHECKING:
@@ -80,8 +81,9 @@ class Column:
 
 
 def axis_of(configs: Iterable[Mapping[str, Any]]) -> str:
-    """Return the column on the x-axis of these runs' curves: the epoch if all are runs by epochs, else the step."""
-    return "epoch" if all(config.get("epochs") for config in configs) else "step"
+    """Return the column on the x-axis of these runs' curves: the epoch or round if all count those, else the step."""
+    lengths = {*map(unit_of, configs)}
+    return next((unit for unit in UNITS if lengths == {f"{unit}s"}), "step")
 
 
 def columns(rows: Iterable[Mapping[str, Any]], twins: Sequence[str] = (), x: str = "step") -> list[Column]:
@@ -156,11 +158,12 @@ def at_common_steps(runs: Sequence[Sequence[Row]], column: str, x: str) -> Point
 
 
 def _aligned(runs: Sequence[Sequence[Row]]) -> list[Sequence[Row]]:
-    """Return the rows of all runs that belong together: those of one epoch, or else of one step."""
+    """Return the rows of all runs that belong together: those of one epoch or round, or else of one step."""
     if not runs:
         return []
     # An epoch's steps differ with the seed if it deals some replica less than a mini-batch.
-    epochs = {tuple(int(row["epoch"]) if "epoch" in row else None for row in rows) for rows in runs}
+    unit = "epoch" if any("epoch" in row for row in runs[0]) else "round"
+    epochs = {tuple(int(row[unit]) if number_in(row.get(unit)) is not None else None for row in rows) for rows in runs}
     by_step = [{row["step"]: row for row in rows} for rows in runs]
     if len(epochs) == 1 and None not in (whole := epochs.pop()) and len({*whole}) >= len(whole) - 1:
         return [*zip(*runs, strict=True)]

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-LENGTHS = ("steps", "epochs", "seconds")
+LENGTHS = ("steps", "epochs", "seconds", "rounds")
 OF_EVALUATION = ("measure_every", "snapshot_every", "metrics")
 OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
 OF_MESSAGES = ("links", "attack", "aggregation")
@@ -12,7 +12,7 @@ CHOICES = {
     "running_statistics": ("mix", "local", "recalibrate", "first"),
     "starts": ("same", "own", "mean"),
     "precision": ("full", "tf32", "bf16"),
-    "optimizer_state": ("local", "mix", "average", "mix_second_moments", "average_second_moments"),
+    "optimizer_state": ("local", "mix", "average", "mix_second_moments", "average_second_moments", "reset"),
     "fusion": ("auto", "always", "never"),
 }
 # Settings that a stored configuration may lack, with the values that its run had.
@@ -41,4 +41,6 @@ LATER_SETTINGS: dict[str, Any] = {
     "fusion": "auto",
     "lr_scaling": None,
     "max_staleness": None,
+    "rounds": None,
+    "local_epochs": None,
 }

@@ -38,6 +38,7 @@ from dsgd.storage.identity_file import IDENTITY as IDENTITY
 from dsgd.storage.input_hashes import INPUT_HASHES, copy_with_hashes
 from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.inputs import given_names, renamed
+from dsgd.storage.later_settings import LENGTHS
 from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.run_state import FINISHED, state_of
 from dsgd.storage.safe_yaml import read_file, to_text
@@ -82,6 +83,7 @@ class RunFolder:
         steps: int | None = None,
         attackers: Sequence[int] = (),
         digests: Mapping[str, str] | None = None,
+        local_steps: int | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -97,6 +99,7 @@ class RunFolder:
             steps: The run's steps, which the configuration of a run by epochs lacks.
             attackers: The run's attackers, of which the configuration may have only the number.
             digests: Those of the working directory and of the data, for a resume.
+            local_steps: The steps of a round, which the configuration of a run with `local_epochs` lacks.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -119,6 +122,8 @@ class RunFolder:
             for name, text in texts.items():
                 write_atomically(folder.path / name, text)
             length = {} if (unit := unit_of(plain)) == "steps" else {unit: plain[unit], "steps": steps}
+            if plain.get("local_steps", 1) is None:
+                length["local_steps"] = local_steps
             folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}), **(digests or {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)
@@ -167,11 +172,13 @@ class RunFolder:
         for name in (METRICS, EVENTS):
             flush_file(self.path / name)
 
-    def extend(self, steps: int, epochs: float | None = None, seconds: float | None = None) -> None:
-        """Raise the steps in the run's configuration, or its `epochs` or `seconds`, which come to so many steps."""
+    def extend(
+        self, steps: int, epochs: float | None = None, seconds: float | None = None, rounds: int | None = None
+    ) -> None:
+        """Raise the steps in the run's configuration, or the budget that is given, which comes to so many steps."""
         config = read_config(self.path)
-        lengths = {"steps": steps, "epochs": epochs, "seconds": seconds}
-        length = lengths[unit := unit_of(lengths)]
+        budgets = {"epochs": epochs, "seconds": seconds, "rounds": rounds}
+        length = budgets.get(unit := unit_of(budgets), steps)
         # The event comes first, because a resume identifies the checkpoints of the shorter run by it.
         self.event("extended", **{"steps": steps, unit: length}, before=config[unit])
         write_config(self.path, {**config, unit: length})
@@ -312,8 +319,18 @@ def steps_of(path: Path) -> int | None:
 
 
 def unit_of(config: Mapping[str, Any]) -> str:
-    """Return the setting that gives a run's length: steps, epochs or seconds."""
-    return next((unit for unit in ("epochs", "seconds") if config.get(unit)), "steps")
+    """Return the setting that gives a run's length: steps, epochs, seconds or rounds.
+
+    Beside a number of steps, `seconds` and `rounds` are the fields of a subclass of `Run`.
+    """
+    return next((unit for unit in LENGTHS if config.get(unit)), "steps")
+
+
+def local_steps_in(path: Path, config: Mapping[str, Any]) -> Any:
+    """Return the `local_steps` of a folder's run. Those of `local_epochs` stand in the event that began it."""
+    if (given := config.get("local_steps", 1)) is not None:
+        return given
+    return next((one.get("local_steps") for one in read_events(path) if one.get("event") == "started"), None)
 
 
 def planned_steps(config: Mapping[str, Any], events: Sequence[Row]) -> int | None:

@@ -36,7 +36,9 @@ def plot(
     x: Annotated[
         str | None,
         typer.Option(
-            "--x", metavar="NAME", help="step (default), epoch, bytes, seconds, another column, or a setting such as n."
+            "--x",
+            metavar="NAME",
+            help="step (default), epoch, round, bytes, seconds, another column, or a setting such as n.",
         ),
     ] = None,
     width: Annotated[

@@ -70,7 +70,7 @@ def run(
       algorithm=consensus  D-SGD; or gradient_tracking, choco, diloco, ...
       lr=0.1               learning rate
       batch_size=32        examples per node and step
-      steps=1000           or epochs=5
+      steps=1000           or epochs=5, or rounds=100 local_epochs=5
       seed=0               random seed
 
     dsgd list names the possible values, and --dry-run prints all settings.

@@ -27,7 +27,7 @@ LONGEST_PATIENCE = 1000
 def user_code(settings: Sequence[str], model: str | None, data: str | None, loss: str | None = None) -> UserCode:
     """Load the user's files. Raise ConfigError if they or the settings are wrong, which is no fault of a GPU."""
     for word in settings:
-        if re.match(r"\s*(steps|epochs|seconds|backend|device)\b", word):
+        if re.match(r"\s*(steps|epochs|rounds|seconds|backend|device)\b", word):
             raise ConfigError(f"{word}: the checks choose length and backend, and CUDA_VISIBLE_DEVICES the GPUs")
     overrides = with_code({}, settings, model, data, loss)
     code = UserCode(carried(), overrides)

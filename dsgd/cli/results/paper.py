@@ -14,7 +14,7 @@ from dsgd.errors import InputError, KnobError
 from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.arms import arms_of, texts_of
 from dsgd.study.analysis.loading import UNFINISHED, Reading
-from dsgd.study.analysis.outcomes import main_column, names_epochs
+from dsgd.study.analysis.outcomes import main_column
 from dsgd.study.run_store import RESULTS
 from dsgd.training.settings.problems import refuse
 
@@ -66,7 +66,7 @@ def plotted(
     found = _on_networks(found, networks)._showing(_label_texts(labels), named if against_setting else named[1:])
     shown = columns or [main_column(found.values())]
     with _naming("--y or --x"):
-        found = found.with_epochs() if names_epochs(*shown, x) else found
+        found = found._with_units(*shown, x)
         parts = panels(found._for_plot(shown, x), shown, x, Look(**look), found.networks)
     texts = [*(text for one in parts for text in one.texts), *explanations(parts)]
     if any(one.far for one in parts):
@@ -176,7 +176,7 @@ def tabulated(
     values |= {"costs": [*made.costs]} if made.costs else {}
     fixed = None
     if is_fixed:
-        found = found.with_epochs() if names_epochs(*columns) else found
+        found = found._with_units(*columns)
         fixed = listing(found._deriving(*columns), columns)
         values = {"columns": [*fixed.columns], "rows": [[*row] for row in fixed.rows]}
         if notes := selection_notes(columns or [main_column(found.values())], found._selections().values()):

@@ -13,6 +13,7 @@ from dsgd.errors import InputError
 from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present_in
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.reports.roster import Roster, recorded_roster
+from dsgd.storage.run_folder import local_steps_in
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.parts import plain
@@ -77,7 +78,8 @@ def _with_absent(roster: Roster, record: Record, links: Links, moment: Callable[
 
 def _moments(record: Record, content: Mapping[str, Any], topology: Schedule) -> Callable[[int], Moment]:
     """Return what `Run.moment` does, for a run whose model, data or algorithm only its program has."""
-    local_steps, seed = (plain(int, content.get(key, least), key) for key, least in (("local_steps", 1), ("seed", 0)))
+    local_steps = plain(int, local_steps_in(record.path, content), "local_steps")
+    seed = plain(int, content.get("seed", 0), "seed")
     ledger = kept_ledger(record.path)
     rounds = Rounds(topology, local_steps, ledger.gossips_in_round if ledger else 1, False)
     return lambda step: Moment(topology.n, seed, step, rounds.next_gossip(step))

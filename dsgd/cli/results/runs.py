@@ -139,8 +139,9 @@ def _of_run(found: Facts) -> str:
     folder = Path(found["folder"])
     if label := run_labels([folder]).get(folder):
         head["settings"] = label
-    if epochs := found.get("config", {}).get("epochs"):
-        head["epochs"] = epochs
+    for budget in ("epochs", "rounds"):
+        if amount := found.get("config", {}).get(budget):
+            head[budget] = amount
     if seconds := found.get("config", {}).get("seconds"):
         head["budget"] = f"{output.cell(seconds)} simulated seconds"
     told = (

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms, diagnose
-from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, main_columns, number_in
+from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, main_columns, number_in
 from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
 from dsgd.reports.geometry import geometry_figures
@@ -53,7 +53,7 @@ def metrics_of(results: Results) -> list[str]:
     main = [name for name in ("perplexity_mean_model", *MAIN_COLUMNS) if name in measured][:1]
     worst = [name for kind in ("accuracy", "loss") if (name := f"test_{kind}_replicas_worst") in measured][:1]
     known = [*main, "own_test_accuracy_replicas_mean", *worst, "consensus_distance", *SWEEP_COLUMNS]
-    metrics = [name for name in measured if name not in (*BESIDE_METRICS, "epoch", "lr", BYTES, SECONDS)]
+    metrics = [name for name in measured if name not in (*BESIDE_METRICS, *UNITS, "lr", BYTES, SECONDS)]
     shown = main_columns(known, metrics) or metrics[:3]
     return shown + [name for name in (BYTES, SECONDS) if name in measured]
 

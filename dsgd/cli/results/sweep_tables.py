@@ -10,7 +10,7 @@ from dsgd.cli.output import cell, columns, symptom_fields, with_notes, with_warn
 from dsgd.cli.results.row_cache import cached_rows
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose_folder
 from dsgd.errors import one_line
-from dsgd.quantities import BEST, MAIN_COLUMNS, SWEEP_COLUMNS, Quantity, main_columns, number_in
+from dsgd.quantities import BEST, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, Quantity, main_columns, number_in
 from dsgd.recording.stored.opening import mixes_losses
 from dsgd.reports.code_labels import code_labels
 from dsgd.reports.export import csv_text
@@ -42,7 +42,7 @@ from dsgd.targets import clipped, quantity_in
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-NOT_MEASURED = ("step", "epoch", "lr", "bytes_sent", "diverged")
+NOT_MEASURED = ("step", *UNITS, "lr", "bytes_sent", "diverged")
 MOST_SHOWN = 4
 BESIDE_SWEPT = {"lr": "last_lr", "seconds": "wall_seconds"}  # columns whose name is also that of a swept setting
 

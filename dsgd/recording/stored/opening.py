@@ -33,7 +33,15 @@ from dsgd.recording.stored.upgrades import from_0_2, from_0_4, from_0_5, network
 from dsgd.recording.stored.user_code import OtherExamples, UserCode, bind_code, candidate_tasks, has_examples
 from dsgd.storage.input_hashes import check_inputs, input_copies
 from dsgd.storage.inputs import copy_of, given_names, placed, renamed
-from dsgd.storage.run_folder import CONFIG, PARAMETER_NAMES, check_format, read_config, read_summary, steps_of
+from dsgd.storage.run_folder import (
+    CONFIG,
+    PARAMETER_NAMES,
+    check_format,
+    local_steps_in,
+    read_config,
+    read_summary,
+    steps_of,
+)
 from dsgd.storage.run_index import Entry
 from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ENSEMBLE, TWINS, read_leaves
@@ -46,6 +54,7 @@ from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
 from dsgd.training.settings.changed_topology import with_comparable_graphs
+from dsgd.training.settings.length import BUDGETS
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.task import Task, with_rule
 from topologies import NetworkProfile, Schedule
@@ -159,6 +168,8 @@ def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
     """Return a run with only some of a folder's settings, so that it needs neither the data nor the other code."""
     config = stored_settings(path)
     settings = {name: config[name] for name in names if name in config}
+    if "local_steps" in names:
+        settings["local_steps"] = local_steps_in(path, config)
     settings.setdefault("steps", steps_of(path) or 1)
     settings.setdefault("task", _absent_task(path))
     if "algorithm" in settings and network_decides(config):
@@ -218,8 +229,10 @@ def _known_part(path: Path, settings: Mapping[str, Any], missing: dict[str, str]
     """Return the run without the settings that `Run` refuses, and add these to `missing`."""
     while True:
         known = {name: value for name, value in settings.items() if name not in missing}
-        if missing:  # a length in epochs or seconds follows from other settings
-            known.update(steps=steps_of(path), epochs=None, seconds=None)
+        if missing:  # the steps of a budget follow from other settings
+            known.update(dict.fromkeys(BUDGETS), steps=steps_of(path))
+            if "local_steps" in known:
+                known["local_steps"] = local_steps_in(path, settings)
         if "task" in missing:
             known["task"] = _absent_task(path)
         if "topology" in missing:

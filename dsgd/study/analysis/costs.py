@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from dsgd.quantities import UNITS
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
 from dsgd.reports.paper_table import Entry
 from dsgd.study.analysis.outcomes import Outcome, goal_in_print, in_print, outcome
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 Cell = TypeVar("Cell")
 Targets = float | str | Sequence[float | str]
 
-SPENT = (*COSTS, *COSTS.values(), "epoch")  # the names of what a target can cost
-NAMES = {"step": "steps", "epoch": "epochs", "bytes_sent": "bytes"}
+SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
+NAMES = {"step": "steps", "epoch": "epochs", "round": "rounds", "bytes_sent": "bytes"}
 DIGITS = 3
 
 
@@ -37,6 +38,8 @@ def with_targets(
     """
     others = [outcome(runs, name, percent) for name in measured if name not in SPENT]
     there = [column for column in COSTS.values() if any(column in row for rows in runs for row in rows)]
+    if all(any("round" in row for row in rows) for rows in runs):
+        there.insert(0, "round")
     costs = [outcome(runs, name) for name in [name for name in measured if name in SPENT] or there]
     found = [*others]
     for asked in [targets] if isinstance(targets, str) or not isinstance(targets, Sequence) else targets:

@@ -1,4 +1,4 @@
-"""Find the epochs of a run that was given in steps, and so has not recorded them."""
+"""Find the epochs or rounds of a run that was given in another unit, and so has not recorded them."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from dsgd.recording.stored.opening import partial_run
 from dsgd.storage.run_record import read_record
 from dsgd.training.run import Run
 from dsgd.training.settings.length import Epoch
+from dsgd.training.spec import steps_per
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from pathlib import Path
 
     from dsgd.storage.run_record import Record
@@ -23,14 +25,24 @@ if TYPE_CHECKING:
 EXAMPLES, LEAST_SHARE = re.compile(r"([\d,]+) training "), re.compile(r"; ([\d,]+)(?: to [\d,]+)? \w+ a replica")
 
 
-def with_epochs(rows: History, folder: Path, run: Run | None) -> History:
-    """Return the measurements with the column `epoch`; as they are if they have it, or if it cannot be found."""
-    if any("epoch" in row for row in rows):
-        return rows
-    with suppress(UserError, OSError):
-        if epoch := run.epoch if run else _recorded(read_record(folder)):
-            return [{**row, "epoch": epoch.after(row["step"])} for row in rows]
+def with_units(rows: History, units: Sequence[str], folder: Path, run: Run | None) -> History:
+    """Return the measurements with the columns `units`, except for those that cannot be found."""
+    for unit in units:
+        if any(unit in row for row in rows):
+            continue
+        with suppress(UserError, OSError):
+            if steps := _steps_per(unit, folder, run):
+                rows = [{**row, unit: float(row["step"] / steps)} for row in rows]
     return rows
+
+
+def _steps_per(unit: str, folder: Path, run: Run | None) -> Fraction | int | None:
+    if run:
+        return steps_per(run, unit)
+    if unit == "round":
+        return steps_per(partial_run(folder, ["topology", "local_steps"]), unit)
+    epoch = _recorded(read_record(folder))
+    return epoch.steps if epoch else None
 
 
 def _recorded(record: Record) -> Epoch | None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
-from dsgd.quantities import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, Quantity, number_in
+from dsgd.quantities import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, UNITS, Quantity, number_in
 from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.far_seeds import FarSeed, far_seed
 from dsgd.reports.measurements import in_words
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
 
 WHOSE = {"_mean_model": "", "_replicas_mean": " of replicas", "_replicas_worst": " of the worst replica"}
-NO_METRICS = (*BESIDE_METRICS, "epoch", "lr", "bytes_sent", SECONDS)
+NO_METRICS = (*BESIDE_METRICS, *UNITS, "lr", "bytes_sent", SECONDS)
 MOST_SHOWN = 3  # columns of a display
 TARGET = re.compile(r"(\S+) +until +([^\s<>=]+) *([<>])= *(-?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?) *(%?)")
 
@@ -93,7 +93,7 @@ def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str]
     value, known = float(number) / (100 if per_cent else 1), quantity_in([*runs], column)
     if not known.least <= value <= known.most:
         raise InputError(f"got {asked!r}; expected a target from {known.least:g} to {known.most:g}, or one with %")
-    costs = {"step": "steps", "epoch": "epochs"}.get(cost, in_print(cost))
+    costs = f"{cost}s" if cost in ("step", *UNITS) else in_print(cost)
     quantity = quantity_in([*runs], cost)
     target = Target(column, 1 if relation == ">" else -1, value)
     name = f"{costs} to {goal_in_print(target, bool(per_cent) or in_percent(column))}"
@@ -106,9 +106,10 @@ def goal_in_print(target: Target, percent: bool) -> str:
     return f"{in_print(target.column)} {'≥' if target.sign > 0 else '≤'} {shown}"
 
 
-def names_epochs(*asked: str) -> bool:
-    """True if one of these columns or targets needs the column `epoch`."""
-    return any("epoch" in str(text).removeprefix(BEST).split() for text in asked)
+def units_named(*asked: str) -> list[str]:
+    """Return those of the columns `epoch` and `round` that these columns or targets need."""
+    words = {word for text in asked for word in str(text).removeprefix(BEST).split()}
+    return [unit for unit in UNITS if unit in words]
 
 
 def diverged(rows: History) -> bool:

@@ -44,7 +44,7 @@ from dsgd.study.analysis.keys import columns_of, current_key, released, selector
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
-from dsgd.study.analysis.outcomes import measured_columns, names_epochs
+from dsgd.study.analysis.outcomes import measured_columns, units_named
 from dsgd.study.analysis.per_node import NodeHistories, node_histories
 from dsgd.study.analysis.selections import read_selection
 from dsgd.targets import column_hint, column_of, quantity_in, target_of
@@ -492,9 +492,15 @@ class Results(Mapping[Key, History]):
 
         A run stays without it if neither its folder nor its data say how long an epoch is.
         """
-        from dsgd.study.analysis.epochs import with_epochs
+        return self._with_units("epoch")
 
-        found = {key: with_epochs(self[key], *self._recorded[key]) for key in self if key in self._recorded}
+    def _with_units(self, *asked: str) -> Results:
+        """Return the runs with the columns `epoch` and `round`, as far as these columns or targets name them."""
+        if not (units := units_named(*asked)):
+            return self
+        from dsgd.study.analysis.epochs import with_units
+
+        found = {key: with_units(self[key], units, *self._recorded[key]) for key in self if key in self._recorded}
         return self._with(self._histories | found)
 
     def on(self, *networks: Any, **named: Any) -> Results:
@@ -567,8 +573,8 @@ class Results(Mapping[Key, History]):
         Args:
             *columns: The columns, one panel each; by default the mean model's test accuracy. A column per node, such
                 as "replica_test_accuracies", shows the nodes' mean and range; `hue="node"` shows each node.
-            x: The horizontal axis: the step, `epoch`, `bytes`, `seconds`, another column, or a setting such as `n`. The
-                seconds are simulated, by `on` or by the runs' own networks; each network has a panel.
+            x: The horizontal axis: the step, `epoch`, `round`, `bytes`, `seconds`, another column, or a setting such
+                as `n`. The seconds are simulated, by `on` or by the runs' own networks; each network has a panel.
             out: A PDF, SVG or PNG file to write.
             width: Inches of the whole figure. By default 3.25, a column of many venues; 6.75 for several networks.
             height: Inches; by default it follows from the width.
@@ -598,7 +604,7 @@ class Results(Mapping[Key, History]):
 
         found = self._differing_in(hue, style, over, x, col, row)
         found = found._showing(listed(labels or ()), hue, style, over, col, row, setting_on_x(found, x) or ())
-        found = found.with_epochs() if names_epochs(*columns, x) else found
+        found = found._with_units(*columns, x)
         found = found._for_plot(columns, x)
         band = AUTO if band is USUAL_BAND else band
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
@@ -663,7 +669,7 @@ class Results(Mapping[Key, History]):
         found = self._differing_in(rows, columns, over)
         settings = [*listed(show or ()), *([bold] if isinstance(bold, str) else [])]
         found = found._showing([*(labels or ()), *resolved(found, settings)], rows, columns, over, show or ())
-        found = found.with_epochs() if names_epochs(*measured) else found
+        found = found._with_units(*measured)
         check_epsilon_known(measured, found._selections().values())
         found._warn_of_epsilon(*measured)  # CSV has no notes
         return table(

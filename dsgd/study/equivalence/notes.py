@@ -122,8 +122,9 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
     if len(arms) > 1:
         yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
-    if len(arms) > 1 and run.epochs is not None:
-        yield f"epochs={run.epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
+    for budget in ("epochs", "local_epochs"):
+        if len(arms) > 1 and (epochs := run._budgets[budget]):
+            yield f"{budget}={epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
 
 
 def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:

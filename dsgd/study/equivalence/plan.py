@@ -161,6 +161,7 @@ class Plan:
         changes |= {"keep_best": ""}  # the run's metrics give way to these
         changes |= {"early_stopping": None} if stopping_rule(self.run) else {}  # all seeds need the same steps
         changes |= {"steps": self.run.steps, "learning_rate": self.run._unscaled_rates}  # epochs differ with the batch
+        changes |= {"local_steps": self.run.local_steps}  # and so do local epochs
         changes |= {"borrow_preconditioner": self.borrow_preconditioner or self.run.borrow_preconditioner}
         ours = replace(self.run, metrics=tuple(metrics), **changes)
         run = replace(ours, twins=(*ours.twins, *(twin for twin in self.run.twins if twin not in ours.twins)))

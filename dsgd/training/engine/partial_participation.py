@@ -34,6 +34,7 @@ from dsgd.gossip.mean_of import MeanOf
 from dsgd.gossip.mixers import Mixer, OneRun
 from dsgd.metrics.running_loss import LOSSES
 from dsgd.training.engine.fast.shortcuts import Scattering
+from dsgd.training.modifiers.optimizer_reset import optimizer_start
 from dsgd.training.recipe.spare import takes_spare
 from dsgd.training.run import Run
 from dsgd.training.stepping.step import Learner, Resting, Simulated
@@ -85,7 +86,8 @@ class PartialParticipation:
 
     def has_absent(self, rounds: Sequence[Round], state: State, step: int) -> bool:
         """True if a step must go through `advance`: somebody is absent, or takes its first step after the others."""
-        late = step > 0 and bool(state.memory["optimizer"]) and any(one.new_in(step).any() for one in self._firsts)
+        has_state = step > optimizer_start(self.run, step) and bool(state.memory["optimizer"])
+        late = has_state and any(one.new_in(step).any() for one in self._firsts)
         return late or any(one.present is not None for one in rounds)
 
     def advance(
@@ -154,13 +156,17 @@ class PartialParticipation:
 
 
 class _FirstSteps:
-    """The step in which each node of a run is first present, as far as it has been asked for."""
+    """The step in which each node of a run is first present with its optimizer, as far as it has been asked for."""
 
     def __init__(self, run: Run) -> None:
         self.run, self.first, self.known = run, np.full(run.n, np.inf), 0
+        self.start = 0
 
     def new_in(self, step: int) -> np.ndarray:
-        """Return which nodes (n,) were present in no step before this one."""
+        """Return which nodes (n,) were present in no step of their optimizer before this one."""
+        if (start := optimizer_start(self.run, step)) != self.start:
+            self.start = self.known = start
+            self.first[:] = np.inf
         while self.known < step and (waiting := np.isinf(self.first)).any():
             present = present_in(self.run.links, self.run.moment(self.known))
             self.first[waiting if present is None else waiting & present] = self.known

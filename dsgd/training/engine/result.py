@@ -19,7 +19,7 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric
-from dsgd.quantities import FULL_EPSILON, MAIN_COLUMNS, OWN_TEST_COLUMNS, RESULT_COLUMNS, main_columns
+from dsgd.quantities import FULL_EPSILON, MAIN_COLUMNS, OWN_TEST_COLUMNS, RESULT_COLUMNS, UNITS, main_columns
 from dsgd.storage.model_record import ModelRecord
 from dsgd.storage.node_file import read_node_data
 from dsgd.targets import SECONDS, Arrival, target_of
@@ -36,6 +36,7 @@ from dsgd.training.settings.guessed_calls import check_keywords
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
+from dsgd.training.spec import steps_per
 
 if TYPE_CHECKING:
     import numpy as np
@@ -381,8 +382,9 @@ class Result:
 
         check_keywords("plot", options, ["x", "out", "width", "height", "labels", "ax", *vars(Look())])
         rows = self.history
-        if options.get("x") == "epoch" and not any("epoch" in row for row in rows):
-            rows = [{**row, "epoch": self._known_run().epoch.after(cast("int", row["step"]))} for row in rows]
+        if (x := options.get("x", "step")) in UNITS and not any(x in row for row in rows):
+            steps = steps_per(self._known_run(), x)
+            rows = [{**row, x: float(cast("int", row["step"]) / steps)} for row in rows]
         if not columns and not any(row.keys() & MAIN_COLUMNS for row in rows):
             columns = tuple(measured_columns([rows]))
         options.setdefault("width", 3.25 * max(1, len(columns)))

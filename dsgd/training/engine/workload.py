@@ -36,8 +36,19 @@ def file_summaries(run: Run) -> dict[str, str]:
 
 
 def workload(run: Run) -> dict[str, str]:
-    """Return lines by their heads: on the network's files, on what it decides, and on the scaled learning rate."""
-    return file_summaries(run) | _decided(run) | _scaled_rates([run])
+    """Return lines by their heads: on the network's files, on what it decides, on rounds and the scaled rate."""
+    return file_summaries(run) | _decided(run) | _rounds(run) | _scaled_rates([run])
+
+
+def _rounds(run: Run) -> dict[str, str]:
+    """Return a line with the steps that `rounds` and `local_epochs` come to, if the run has one of them."""
+    phrases = []
+    if local_epochs := later_setting(run, "local_epochs"):
+        source = f"local_epochs={local_epochs} at batch_size={run.batch_size}"
+        phrases.append(f"local_steps={run.local_steps} on each of {run.topology.n} nodes for {source}")
+    if rounds := later_setting(run, "rounds"):
+        phrases.append(f"{run.steps:,} steps for rounds={rounds}")
+    return {"rounds": "; ".join(phrases)} if phrases else {}
 
 
 def _scaled_rates(runs: Iterable[Run]) -> dict[str, str]:
@@ -93,6 +104,7 @@ def workloads(runs: Iterable[Run]) -> list[str]:
     """Return these lines to print, of the first run of each algorithm that has any."""
     runs = list(runs)
     files = dict.fromkeys(f"{head}: {line}" for run in runs for head, line in file_summaries(run).items())
+    rounds = dict.fromkeys(f"{head}: {line}" for run in runs for head, line in _rounds(run).items())
     deciding, firsts = [run for run in runs if run.network_decides], dict[str, Run]()
     for run in deciding:
         limit = staleness_limit(run)
@@ -101,6 +113,7 @@ def workloads(runs: Iterable[Run]) -> list[str]:
     scaled = [f"{head}: {line}" for head, line in _scaled_rates(runs).items()]
     return (
         [*files][:MOST_LINES]
+        + [*rounds][:MOST_LINES]
         + scaled
         + [
             f"{head} of the first run of {name}: {line}" if len(deciding) > 1 else f"{head}: {line}"

@@ -147,8 +147,8 @@ def _train(
     ledger.scale.rows += [size for size in parts if size >= LEAST_ROW]
     ledger.begin("steps")
     every = run.gossip_every(run.steps - 1)
-    # Some memories begin with the first step, others with the first gossip.
-    for step in sorted(step for step in {0, 1, 2, every - 1, 2 * every - 1} if step < run.steps):
+    # Some memories begin with the first step, others with the first gossip or the second round.
+    for step in sorted(step for step in {0, 1, 2, every - 1, 2 * every - 1, run.local_steps} if step < run.steps):
         ledger.course.state = _state_of(world, ledger.scale)
         world = replace(world, step=step)
         if worker:

@@ -1,4 +1,4 @@
-"""Take the learning rates from any scheduler of `torch.optim.lr_scheduler`, stepped per step or per epoch."""
+"""Take the learning rates from any scheduler of `torch.optim.lr_scheduler`, stepped per step, epoch or round."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import count, takewhile
 from numbers import Real
-from typing import Any
+from typing import Any, TypeGuard
 
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.introspection.digests import digest
@@ -21,7 +21,6 @@ MOMENTUM = 0.5  # of the optimizer that stands in, to see if a scheduler changes
 MOST_STEPS = 10**7  # all rates are computed before the run
 LENGTHS = ("T_max", "T_0", "step_size", "total_iters", "total_steps", "milestones", "_milestones")  # in torch's states
 VANISHED = 1e-4  # of the largest learning rate
-PER_EPOCH = "set learning_rate.interval=epoch, or wrap the scheduler's function in dsgd.training.per_epoch"
 
 
 @dataclass(frozen=True)
@@ -31,7 +30,7 @@ class TorchScheduler:
     - `lr`: the learning rate that it starts from
     - `kind`: the name of its class, such as StepLR
     - `options`: its arguments by name
-    - `interval`: the scheduler steps after each `step`, after each `epoch`, or after the steps in a list
+    - `interval`: the scheduler steps after each `step`, `epoch` or communication `round`, or after the steps in a list
     """
 
     lr: float = 0.1
@@ -41,8 +40,8 @@ class TorchScheduler:
 
     def __post_init__(self) -> None:
         listed = isinstance(self.interval, tuple | list) and all(type(one) is int and one > 0 for one in self.interval)
-        if not listed and self.interval not in ("step", "epoch"):
-            raise bad_value("interval", self.interval, "step, epoch, or a list of steps from 1 on")
+        if not listed and self.interval not in ("step", "epoch", "round"):
+            raise bad_value("interval", self.interval, "step, epoch, round, or a list of steps from 1 on")
 
     @property
     def in_epochs(self) -> bool:
@@ -103,9 +102,28 @@ def per_epoch(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
     Args:
         create: A function that takes a torch optimizer and returns the scheduler.
     """
+    return _with_interval(create, "epoch")
+
+
+def per_round(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Make a run step a torch scheduler after each communication round, as `per_epoch` does after each epoch.
+
+    Args:
+        create: A function that takes a torch optimizer and returns the scheduler.
+    """
+    return _with_interval(create, "round")
+
+
+def _with_interval(create: Callable[[Any], Any], interval: str) -> _PerEpoch:
     if not callable(create):
-        raise bad_value("per_epoch", type(create).__name__, "a function such as lambda optimizer: StepLR(optimizer, 9)")
-    return _PerEpoch(create, "epoch")
+        wanted = "a function such as lambda optimizer: StepLR(optimizer, 9)"
+        raise bad_value(f"per_{interval}", type(create).__name__, wanted)
+    return _PerEpoch(create, interval)
+
+
+def is_per_round(schedule: object) -> TypeGuard[TorchScheduler | OwnScheduler]:
+    """True for a torch scheduler that steps after each communication round."""
+    return isinstance(schedule, TorchScheduler | OwnScheduler) and schedule.interval == "round"
 
 
 class _PerEpoch:
@@ -113,7 +131,8 @@ class _PerEpoch:
 
     def __init__(self, create: Callable[[Any], Any], interval: str | tuple[int, ...]) -> None:
         self.create, self.interval = create, interval
-        self.__name__ = f"{getattr(getattr(create, 'func', create), '__name__', 'scheduler').strip('<>')} per epoch"
+        unit = "round" if interval == "round" else "epoch"
+        self.__name__ = f"{getattr(getattr(create, 'func', create), '__name__', 'scheduler').strip('<>')} per {unit}"
 
     def __call__(self, optimizer: Any) -> Any:
         return self.create(optimizer)
@@ -124,25 +143,29 @@ def _epoch_ends(steps_for: Callable[[float], int], steps: int) -> tuple[int, ...
     return tuple(takewhile(lambda step: step < min(steps, MOST_STEPS), map(steps_for, count(1))))
 
 
-def warn_of_epochs(schedule: object, epochs: float | None, steps: int) -> None:
-    """Warn if a torch scheduler seems meant to step per epoch: its lengths fit the epochs, or its rates vanish."""
+def warn_of_epochs(schedule: object, epochs: float | None, steps: int, unit: str = "epoch") -> None:
+    """Warn if a torch scheduler seems meant to step per epoch: its lengths fit the epochs, or its rates vanish.
+
+    With the `unit` "round", `epochs` is the number of rounds.
+    """
     if not isinstance(schedule, TorchScheduler | OwnScheduler) or schedule.interval != "step":
         return
     if epochs and steps < 2 * epochs:
         return
+    how = f"set learning_rate.interval={unit}, or wrap the scheduler's function in dsgd.training.per_{unit}"
     outer = vars(schedule.create(_stand_in(schedule.lr)))
     states = [outer, *map(vars, outer.get("_schedulers", ()))]  # the parts of SequentialLR and ChainedScheduler
     given = [state[name] for state in states for name in LENGTHS if name in state]
     lengths = [length for one in given for length in (one if isinstance(one, Iterable) else [one])]
     rates = [schedule.at(step, steps) for step in range(0, steps, max(1, steps // 1000))]
     if epochs and lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
-        got = f"{schedule.kind} with a length of {max(lengths):g}, which counts steps, not epochs"
-        remedy = f"this run has {steps:,} steps for epochs={epochs}: give lengths in steps, or {PER_EPOCH}"
+        got = f"{schedule.kind} with a length of {max(lengths):g}, which counts steps, not {unit}s"
+        remedy = f"this run has {steps:,} steps for {unit}s={epochs}: give lengths in steps, or {how}"
         warnings.warn(f"learning_rate: got {got}; {remedy}", stacklevel=2)
     elif (late := max(rates[3 * len(rates) // 4 :])) < min(VANISHED, 1 / steps) * max(rates):  # lr / t stays above
         got = f"{schedule.kind}, which steps after every training step and falls from {max(rates):g} to {late:.2g}"
         when = f"before the last quarter of {steps:,} steps"
-        warnings.warn(f"learning_rate: got {got} {when}; to step it per epoch, {PER_EPOCH}", stacklevel=2)
+        warnings.warn(f"learning_rate: got {got} {when}; to step it per {unit}, {how}", stacklevel=2)
 
 
 def _stand_in(lr: float) -> Any:
@@ -157,8 +180,8 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         raise bad_value("lr", schedule.lr, "a number greater than 0")
     if steps > MOST_STEPS:
         raise InputError(f"got a torch scheduler for {steps} steps; expected at most {MOST_STEPS}")
-    if (interval := schedule.interval) == "epoch":
-        raise InputError("learning_rate: got epochs, whose steps only a run knows; expected steps, or run.rates")
+    if (interval := schedule.interval) in ("epoch", "round"):
+        raise InputError(f"learning_rate: got {interval}s, whose steps only a run knows; expected steps, or run.rates")
     ends = range(1, steps) if isinstance(interval, str) else sorted(step for step in interval if step < steps)
     optimizer = _stand_in(schedule.lr)
     (group,) = optimizer.param_groups

@@ -29,7 +29,7 @@ from dsgd.training.recipe.torch_scheduler import OwnScheduler
 from dsgd.training.settings.changed_topology import change_topology
 from dsgd.training.settings.choices import spec_of
 from dsgd.training.settings.dotted_keys import with_value
-from dsgd.training.settings.length import COPIED, LENGTHS, METRICS_BY_EPOCHS
+from dsgd.training.settings.length import ALTERNATIVES, COPIED, METRICS_BY_EPOCHS, evaluates_lightly
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate, with_optimizers_rate
 from dsgd.training.settings.parameters import as_mapping, change_part, parameters_of, without
 from dsgd.training.settings.parts import PLAIN, part
@@ -57,11 +57,12 @@ def derived_arguments(run: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
         warn_of_default_rate({}, changes["optimizer"])
 
     kept = chosen_fields(run)
-    lengths = [name for name in LENGTHS if name not in of_subclass]
-    if any(changes.get(name) is not None for name in lengths):
-        kept = without(kept, *lengths)
-    elif any(name in changes and kept.get(name) is not None for name in lengths):
-        kept["steps"] = run.steps  # without its budget a run keeps the steps that this came to
+    for alternatives in ALTERNATIVES:
+        count, lengths = alternatives[0], [name for name in alternatives if name not in of_subclass]
+        if any(changes.get(name) is not None for name in lengths):
+            kept = without(kept, *lengths)
+        elif any(name in changes and kept.get(name) is not None for name in lengths):
+            kept[count] = getattr(run, count)  # without its budget a run keeps the steps that this came to
     return kept | changes | {name: settings[name] for name in of_subclass if name in settings}
 
 
@@ -71,7 +72,7 @@ def chosen_fields(run: Any) -> dict[str, Any]:
     chosen = {f.name: getattr(run, f.name) for f in fields(run) if f.init and f.name not in filled}
     functions = tuple(metric for metric in run.metrics if isinstance(metric, ModuleFunction))
     if functions and COPIED in vars(run):
-        defaults = type(run).metrics if run.epochs is None else METRICS_BY_EPOCHS
+        defaults = METRICS_BY_EPOCHS if evaluates_lightly(run) else type(run).metrics
         if run.metrics == (*defaults, *functions):
             chosen["metrics"] = functions
     return chosen

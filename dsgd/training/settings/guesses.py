@@ -219,10 +219,9 @@ class Translation:
                 self.implied.add(key)
 
     def _filled(self, template: str, value: str) -> str:
-        """Put numbers into a template such as `{}ms` or `{steps}`. Any other value stays as it is."""
+        """Put numbers into a template such as `{}ms` or `{nodes}`. Any other value stays as it is."""
         formulas: dict[str, Callable[[float], object]] = {
             "seeds": lambda x: ",".join(map(str, range(int(x)))) if "," not in value and 1 <= x <= 100 else int(x),
-            "steps": lambda x: int(x) * int(self._given("local_steps") or 1),
             "nodes": lambda x: round(x * int(self._given("n") or 16) if x < 1 else x),
             "fraction": lambda x: f"{x / int(self._given('n') or 16) if x >= 1 else x:g}",
             "rest": lambda x: f"{1 - x:g}",
@@ -232,7 +231,7 @@ class Translation:
             return value
         try:
             return ",".join(f"{before}{formulas[name](float(one)) if name else one}{after}" for one in value.split(","))
-        except (ValueError, ArithmeticError):  # n or local_steps is swept, so no single number is right
+        except (ValueError, ArithmeticError):  # n is swept, so no single number is right
             return name.upper()
 
     def _set(self, key: str, value: str) -> None:

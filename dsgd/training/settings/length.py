@@ -1,7 +1,7 @@
-"""The length of a run, in steps, epochs or simulated seconds, and the settings that follow from it.
+"""The length of a run and of its communication rounds, and the settings that follow from them.
 
-A run by epochs or seconds learns its steps from data and model, when they are first read. So making, comparing and
-describing it needs no data set.
+A run with epochs, local epochs or seconds learns its steps from data and model, when they are first read. So making,
+comparing and describing it needs no data set.
 """
 
 from __future__ import annotations
@@ -21,9 +21,16 @@ from topologies.arguments import about
 
 COPIED = "_defaulted"  # the pseudo-field of a run behind which `dataclasses.replace` passes what it has copied
 METRICS_BY_EPOCHS: tuple[Metric, ...] = (Consensus(), Accuracy(), RunningLoss())
-COUNTED = ("steps", "measure_every")  # the fields that a run by epochs computes
-BUDGETS = ("epochs", "seconds")  # the lengths that stand in place of steps
-LENGTHS = ("steps", *BUDGETS)  # a new one replaces the others
+COUNTED = ("steps", "measure_every", "local_steps")  # the fields that may follow from a budget
+BUDGETS = {  # each with the fields that follow from it
+    "epochs": ("steps", "measure_every"),
+    "seconds": ("steps",),
+    "rounds": ("steps", "measure_every"),
+    "local_epochs": ("local_steps",),
+}
+LENGTHS = ("steps", "epochs", "seconds", "rounds")
+# Each is a number of steps, and the budgets that stand in its place. A new one replaces the others.
+ALTERNATIVES = (LENGTHS, ("local_steps", "local_epochs"))
 DIGITS = 15  # of a float, at most
 
 
@@ -69,9 +76,26 @@ def epoch_of(task: Task, n: int, batch_size: int | None, seed: int) -> Epoch:
     return Epoch(Fraction(batches.examples, sum(map(batches.size_of, range(n)))))
 
 
+def local_steps_of(local_epochs: float, task: Task, n: int, batch_size: int | None, seed: int) -> int:
+    """Return the steps of so many passes over a shard of the mean size. A pass's last, short mini-batch is a step."""
+    if batch_size is None:
+        return math.ceil(local_epochs)
+    with about("task"):
+        data = task.data.load()
+    batches = mini_batches(task, data, n, batch_size, seed)
+    examples = batches.examples if batches.shards is None else sum(map(len, batches.shards))
+    steps_per_pass = math.ceil(Fraction(examples, n * batch_size))
+    return Epoch(Fraction(steps_per_pass)).steps_for(local_epochs)
+
+
 def counted_fields(settings: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the fields that a run with these settings computes, unless they are given."""
-    return COUNTED if settings.get("epochs") is not None else () if settings.get("seconds") is None else ("steps",)
+    return tuple(name for budget, names in BUDGETS.items() if settings.get(budget) is not None for name in names)
+
+
+def evaluates_lightly(run: Any) -> bool:
+    """True for a run by epochs or rounds, which by default is evaluated after each of them."""
+    return "measure_every" in counted_fields(run._budgets)
 
 
 def interval_ends(run: Any, every: int | None, step: int) -> bool:
@@ -82,10 +106,12 @@ def interval_ends(run: Any, every: int | None, step: int) -> bool:
     return steps > 0 and step % steps == 0
 
 
-def check_has_examples(task: Task) -> None:
+def check_has_examples(task: Task, budget: str = "epochs") -> None:
     """Raise KnobError for a task without training examples, which has no epochs."""
     if isinstance(task.data, NoData):
-        raise KnobError("epochs", "got epochs for the task no_data, which has no examples; expected steps")
+        raise KnobError(
+            budget, f"got epochs for the task no_data, which has no examples; expected {BUDGETS[budget][0]}"
+        )
 
 
 class Counted:
@@ -117,22 +143,33 @@ def with_one_length(settings: Mapping[str, Any], unchosen: Collection[str]) -> d
     names = [*settings]
     copied = set(names[names.index(COPIED) :] if COPIED in settings else ())
     found = {name: value for name, value in settings.items() if name not in copied & {COPIED, *unchosen}}
-    if any(name not in copied and found.get(name) is not None for name in LENGTHS):
-        found |= dict.fromkeys(copied & {*BUDGETS})
-    budgets = {name: found[name] for name in BUDGETS if found.get(name) is not None}
-    if "steps" in copied and any(name in settings and name not in copied for name in BUDGETS):
-        # Without its budget a run keeps the steps that this came to.
-        found["steps"] = None if budgets else settings["steps"]
     if found.get("measure_every", 0) is None:
         del found["measure_every"]
-    for name, amount in budgets.items():
-        if isinstance(amount, bool) or not isinstance(amount, Real) or not 0 < float(amount) < math.inf:
-            raise bad_value(name, amount, "a number greater than 0")
-        for other in LENGTHS:
-            if other != name and found.get(other) is not None:
-                wanted = "one of the two: leave the other out"
-                raise KnobError(name, f"got {amount} beside {other}={found[other]}; expected {wanted}")
-        found.pop("steps", None)
-        # 5 and 5.0 are one run, with one key.
-        found[name] = int(float(amount)) if float(amount).is_integer() else float(amount)
+    for lengths in ALTERNATIVES:
+        count, *budgets = lengths
+        if any(name not in copied and found.get(name) is not None for name in lengths):
+            found |= dict.fromkeys(copied & {*budgets})
+        given = [name for name in budgets if found.get(name) is not None]
+        if count in copied and any(name in settings and name not in copied for name in budgets):
+            # Without its budget a run keeps the steps that this came to.
+            found[count] = None if given else settings[count]
+        for name in given:
+            amount = _read_budget(name, found[name])
+            for other in lengths:
+                if other != name and found.get(other) is not None:
+                    wanted = "one of the two: leave the other out"
+                    raise KnobError(name, f"got {found[name]} beside {other}={found[other]}; expected {wanted}")
+            found.pop(count, None)
+            found[name] = amount
     return found
+
+
+def _read_budget(name: str, amount: object) -> float:
+    """Return a positive number. 5 and 5.0 are one run, with one key."""
+    if isinstance(amount, bool) or not isinstance(amount, Real) or not 0 < float(amount) < math.inf:
+        raise bad_value(name, amount, "a number greater than 0")
+    if float(amount).is_integer():
+        return int(float(amount))
+    if name == "rounds":
+        raise bad_value(name, amount, "a whole number")
+    return float(amount)

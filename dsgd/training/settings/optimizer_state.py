@@ -11,6 +11,7 @@ class Mixing(NamedTuple):
 
 
 LOCAL = "local"
+RESET = "reset"
 MIXINGS = {
     "mix": Mixing(by_graph=True, first=True),
     "average": Mixing(by_graph=False, first=True),

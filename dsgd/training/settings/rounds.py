@@ -76,6 +76,11 @@ def rounds_of(
     return Rounds(topology, local_steps, traits.streaming.gossips_in_round, all_reduces, pushes, stale)
 
 
+def has_pauses(topology: Schedule) -> bool:
+    """True if the schedule itself skips gossip steps, so that a round is longer than `local_steps`."""
+    return isinstance(topology, Periodic | PostLocal)
+
+
 @dataclass(frozen=True)
 class _Held:
     """Use each matrix for all gossips of a round.

@@ -62,7 +62,7 @@ class Settings(TypedDict, total=False):
     model: Model | NamedModel | nn.Module | Callable[..., nn.Module]
     topology: Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array
     algorithm: str | Algorithm | NamedAlgorithm
-    local_steps: int
+    local_steps: int | None
     gossip: Gossip | NamedGossip
     gradient: Gradient | NamedGradient
     optimizer: Optimizer | NamedOptimizer | Callable[..., Any]
@@ -91,7 +91,7 @@ class Settings(TypedDict, total=False):
     fair_twins: bool
     deterministic: bool
     epochs: float | None
-    optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"]
+    optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments", "reset"]
     borrow_preconditioner: bool
     local_parameters: Sequence[str] | str
     own_tests: bool
@@ -105,12 +105,14 @@ class Settings(TypedDict, total=False):
     fusion: Literal["always", "auto", "never"]
     lr_scaling: LrScaling | Mapping[str, Any] | str | None
     max_staleness: int | None
+    rounds: int | None
+    local_epochs: float | None
     n: int | None
     lr: float | None
 
 
 # Only a call with `**mapping` can supply `_unpacked`. A checker does not know its keys, so cannot check its values.
-AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "n": Any, "lr": Any}, total=False)
+AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "rounds": Any, "local_epochs": Any, "n": Any, "lr": Any}, total=False)
 
 
 class RunArguments:
@@ -125,7 +127,7 @@ class RunArguments:
             model: Model | NamedModel | nn.Module | Callable[..., nn.Module] = ...,
             topology: Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array = ...,
             algorithm: str | Algorithm | NamedAlgorithm = ...,
-            local_steps: int = ...,
+            local_steps: int | None = ...,
             gossip: Gossip | NamedGossip = ...,
             gradient: Gradient | NamedGradient = ...,
             optimizer: Optimizer | NamedOptimizer | Callable[..., Any] = ...,
@@ -154,7 +156,7 @@ class RunArguments:
             fair_twins: bool = ...,
             deterministic: bool = ...,
             epochs: float | None = ...,
-            optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments"] = ...,
+            optimizer_state: Literal["average", "average_second_moments", "local", "mix", "mix_second_moments", "reset"] = ...,
             borrow_preconditioner: bool = ...,
             local_parameters: Sequence[str] | str = ...,
             own_tests: bool = ...,
@@ -168,6 +170,8 @@ class RunArguments:
             fusion: Literal["always", "auto", "never"] = ...,
             lr_scaling: LrScaling | Mapping[str, Any] | str | None = ...,
             max_staleness: int | None = ...,
+            rounds: int | None = ...,
+            local_epochs: float | None = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

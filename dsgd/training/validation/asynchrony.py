@@ -15,8 +15,9 @@ from dsgd.training import modifiers
 from dsgd.training.modifiers.modifier import Keeps, needs_synchrony
 from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
+from dsgd.training.settings.rounds import has_pauses
 from dsgd.training.spec import staleness_limit
-from topologies import Mean, Periodic, PostLocal
+from topologies import Mean
 from topologies.schedules import STEPS_CHECKED, gossips
 
 ROUNDING = 1e-12
@@ -62,7 +63,7 @@ WITH_STALENESS: tuple[Refusal, ...] = (
     ),
     (
         "topology",
-        lambda run: isinstance(run.topology, Periodic | PostLocal),
+        lambda run: has_pauses(run.topology),
         "a schedule with pauses",
         "whose replicas count their own steps",
         "local_steps",

@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from dsgd.training.settings.length import COPIED
+from dsgd.training.settings.run_subclasses import later_setting
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -36,6 +37,8 @@ def _has_few_points(run: Run) -> bool:
     """True if the user has left `measure_every` to its default, and a smaller one would give a curve."""
     # A subclass with a generated `__init__` does not record its defaults.
     if "measure_every" not in vars(run).get(COPIED, ()):
+        return False
+    if later_setting(run, "rounds") is not None:  # more points would lie inside rounds
         return False
     if all(metric.every is not None for metric in run.metrics):
         return False

@@ -27,6 +27,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.twins.baseline import divisors_of
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.run import Run
+from dsgd.training.settings.length import evaluates_lightly
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import is_baseline
 
@@ -130,7 +131,7 @@ def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int])
         test_shards=on_device(simulation.data.test_shards),
         replicas=tuple(replicas),
         losses=state.memory.get(LOSSES, {}).get("sums"),
-        by_epochs=run.epochs is not None,
+        by_epochs=evaluates_lightly(run),
         last=world.last or world.step == run.steps,
         local_parameters=run.local_parameters,
         validation=simulation.data.validation,

@@ -1,4 +1,4 @@
-"""Notice when a run by steps spends most of its time measuring, and say what helps."""
+"""Notice when a run by steps or rounds spends most of its time measuring, and say what helps."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.training.run import Run
+from dsgd.training.settings.length import evaluates_lightly
 
 SLOW_MEASURING = "slow_measuring"  # the event
 LEAST_SECONDS = 20.0  # of measuring; to save fewer is not worth a message
@@ -47,8 +48,8 @@ def _remedy(run: Run) -> str:
     """Name the settings that would help this run."""
     regular = [metric for metric in run.metrics if metric.every is None]
     remedies = []
-    if any(isinstance(metric, Accuracy) and metric.light is None for metric in regular):
-        remedies += ["give epochs in place of steps", _lighter(run)]
+    if not evaluates_lightly(run) and any(isinstance(metric, Accuracy) and metric.light is None for metric in regular):
+        remedies += [f"give {'rounds' if run.local_steps > 1 else 'epochs'} in place of steps", _lighter(run)]
     if regular:
         remedies.append(f"raise measure_every from {run.measure_every}")
     if any(metric.every for metric in run.metrics):

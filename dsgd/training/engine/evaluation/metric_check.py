@@ -26,6 +26,7 @@ from dsgd.training.provenance.plugins import place_of
 from dsgd.training.recipe.losses import LOSSES
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.settings.registry import name_of
+from dsgd.training.spec import progress_columns
 
 if TYPE_CHECKING:
     from dsgd.ensemble.state import World
@@ -76,7 +77,7 @@ def try_metrics(simulation: Simulation, world: World, places: Sequence[int], tak
     Raises:
         KnobError: A metric fails.
     """
-    run, taken = simulation.run, {"step", "lr", "bytes_sent", *taken, *(["epoch"] if simulation.run.epochs else [])}
+    run, taken = simulation.run, {"lr", "bytes_sent", *taken, *progress_columns(simulation.run, 0)}
 
     def attempt(metric: Metric, call: Callable[[Snapshot], Values], few: bool) -> Exception | None:
         # One thread, since these blocks hold a lock that the kernels' threads might wait for

@@ -13,6 +13,7 @@ from dsgd.gossip import Communicator, Distributed
 from dsgd.gradients import SpectralSam
 from dsgd.metrics import Split
 from dsgd.metrics.metric import RECALIBRATION
+from dsgd.training import modifiers
 from dsgd.training.engine.twins.baseline import Baseline
 from dsgd.training.engine.twins.beside import Beside
 from dsgd.training.engine.twins.fair import FairTwin
@@ -43,6 +44,7 @@ class Twins:
     ) -> None:
         self.run, self.communicator, self.network = run, communicator, network
         self.each: dict[str, FairTwin | SingleTwin | Baseline] = {}
+        self._prepare = modifiers.before_step(run)
         if not run.twins:
             return
         everyone = feed if len(feed.rows) == run.n else feed.of(range(run.n))
@@ -67,7 +69,10 @@ class Twins:
         borrowed = after.memory["optimizer"] if self.run.borrow_preconditioner else None
         beside = Beside(self.run, self.communicator, at, w, learner.objectives, points, noise, borrowed)
         with self._uncounted():
-            return {name: twin.advance(before.twins[name], beside) for name, twin in self.each.items()}
+            return {
+                name: twin.advance(self._prepare(before.twins[name], at.step), beside)
+                for name, twin in self.each.items()
+            }
 
     def statistics(self, states: Mapping[str, State], train: Split) -> Mapping[str, Tensor]:
         """Return each twin's running statistics (1, numbers). A fair one is recalibrated if the mean model is."""

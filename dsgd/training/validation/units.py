@@ -1,0 +1,54 @@
+"""Warn if a number of steps does not fit the run's communication rounds or epochs."""
+
+from __future__ import annotations
+
+import warnings
+
+from dsgd.training.recipe.learning_rates import without_warmup
+from dsgd.training.recipe.torch_scheduler import warn_of_epochs
+from dsgd.training.run import Run
+from dsgd.training.settings.length import LENGTHS
+from dsgd.training.settings.rounds import has_pauses
+from dsgd.training.settings.run_subclasses import later_setting
+
+
+def warn_of_units(run: Run) -> None:
+    """Warn of a length, an evaluation interval or a scheduler that counts steps where the user may not expect it."""
+    scheduler = without_warmup(run.learning_rate)
+    rounds = later_setting(run, "rounds")
+    if rounds is None:
+        warn_of_epochs(scheduler, run.epochs, run.steps)
+        _warn_of_last_round(run)
+    else:
+        warn_of_epochs(scheduler, rounds, run.steps, "round")
+        _warn_of_evaluations(run)
+
+
+def _warn_of_last_round(run: Run) -> None:
+    """Warn if the final replicas have drifted apart since their last gossip. Asynchronous ones share no rounds."""
+    if run.steps_by_events or run.n == 1 or not run.algorithm_traits.uses_graph:
+        return
+    length = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
+    whole, extra = divmod(run.steps, length)
+    if not whole or not extra:  # a run that never mixes trains its replicas apart on purpose
+        return
+    nearest = whole + 1 if 2 * extra >= length else whole
+    remedy = f"steps={nearest * length}"
+    if not has_pauses(run.topology):
+        remedy = f"rounds={nearest}, or {remedy}"
+    unit = next((name for name in LENGTHS if run._budgets.get(name)), "steps")
+    warnings.warn(
+        f"{unit}: the run ends inside a communication round, after {extra} of its {length} steps, so the final "
+        f"replicas lack their gossip and may score much lower; the nearest whole length is {remedy}",
+        stacklevel=2,
+    )
+
+
+def _warn_of_evaluations(run: Run) -> None:
+    every = run.measure_every
+    if 1 < every < run.steps and every % run.local_steps:
+        warnings.warn(
+            f"measure_every: got {every}, which counts steps, so evaluations fall inside the rounds of "
+            f"{run.local_steps} steps; measure_every={every * run.local_steps} evaluates every {every} rounds",
+            stacklevel=2,
+        )

@@ -72,6 +72,7 @@ MORE = {
     "gauges": {"gradient": Tram("input"), "metrics": (Gauges(),)},
     "batch normalisation": {"model": Mlp((8,), norm="batch"), "twins": (Plain(),), "metrics": (Accuracy(),)},
     "local steps": {"local_steps": 3},
+    "reset": {"optimizer": AdamW(), "optimizer_state": "reset", "local_steps": 2, "twins": ["centralized"]},
     "adaptive": {"gossip": Adaptive(power=1.0), "learning_rate": Cosine(0.2)},
     "repeated": {"gossip": Repeated(3), "local_steps": 2},
     "until": {"gossip": Until(3e-4), "network": "mobile"},

@@ -173,6 +173,10 @@ class TestNumbers:
         )
         compared(four_actors, run, 4)
 
+    def test_rounds_of_local_epochs_with_a_reset_have_the_local_numbers(self, four_actors, small):
+        run = small(n=5, optimizer={"name": "adamw", "eps": 1e-3}, optimizer_state="reset")
+        compared(four_actors, run.with_settings(rounds=2, local_epochs=0.3), 4)
+
     def test_under_attack_the_numbers_are_the_local_ones(self, four_actors, small):
         compared(
             four_actors,

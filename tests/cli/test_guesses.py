@@ -29,7 +29,7 @@ nodes=8 -> n=8
 alpha=0.1 -> task.partition=dirichlet task.partition.alpha=0.1
 data.alpha=0.1,1 data.split=dirichlet -> task.partition=dirichlet task.partition.alpha=0.1,1
 algorithm=fedavg -> algorithm=adapt_then_combine topology=complete local_steps=5 all_reduce=true
-rounds=3 tau=4 -> steps=12 local_steps=4
+comm_round=3 tau=4 -> rounds=3 local_steps=4
 byzantine=2 -> attack=sign_flip attack.attackers=2
 attack.fraction=0.25 attack.type=label_flip n=8 -> attack=flipped_labels attack.attackers=2 n=8
 churn=0.2 -> links=participation links.probability=0.8
@@ -130,7 +130,7 @@ def test_no_hint_changes_the_meaning(typed):
     [
         ("drop_prob=0.1 online_prob=0.9", "links=participation is left out, since it conflicts with links=lossy."),
         ("--early_stopping", "Still wrong: early_stopping: got True"),
-        ("rounds=10 local_steps=1,4", "Still wrong: steps: got 'STEPS'; expected a whole number"),
+        ("clients_per_round=2 n=4,8", "Still wrong: links.probability: got 'FRACTION'"),
     ],
 )
 def test_no_guess_is_lost_silently(typed, note):

@@ -24,7 +24,7 @@ RING = sum(torch.eye(N, dtype=torch.float64).roll(k, 0) for k in (-1, 0, 1)) / 3
 
 def recipe(name, *words):
     """Return the page's run in short, with its initial model and each replica's examples as its full batch."""
-    short = [f"n={N}", f"local_steps={LOCAL}", f"steps={ROUNDS * LOCAL}", "task.train_size=64", "batch_size=full"]
+    short = [f"n={N}", f"local_epochs={LOCAL}", f"rounds={ROUNDS}", "task.train_size=64", "batch_size=full"]
     run = dsgd.load_config(read_text(FILES[name], name), [*short, "dtype=float64", "metrics=consensus", *words])
     data = run.task.data.load()
     x, y = torch.from_numpy(data.train.x).double(), torch.from_numpy(data.train.y)
@@ -64,14 +64,15 @@ def test_fedavg():
 @pytest.mark.parametrize(("words", "times"), [([], 1), (["gossip={name: repeated, times: 4}"], 4)])
 def test_dfedsam(words, times):
     run, models, batches = recipe("dfedsam", *words)
-    for _ in range(ROUNDS):
-        for model, batch in [*zip(models, batches, strict=True)] * LOCAL:
+    for number in range(ROUNDS):
+        optimizers = [optim.SGD(model.parameters(), lr=0.1 * 0.998**number, momentum=0.9) for model in models]
+        for model, batch, optimizer in [*zip(models, batches, optimizers, strict=True)] * LOCAL:
             backward(model, batch)
             w, g = matrix([model]), parameters_to_vector(p.grad for p in model.parameters())
             put(w + 0.01 * g / g.norm(), [model])
             backward(model, batch)
             put(w, [model])
-            optim.SGD(model.parameters(), lr=0.1).step()
+            optimizer.step()
         put(RING.matrix_power(times) @ matrix(models), models)
     assert_trains_to(run, models)
 

@@ -83,6 +83,7 @@ CASES |= {
     "baseline as a twin": {"twins": ["spectral_sam", "antithetic_rotation"], "n": 8},
     "baseline, batch norm": BATCH_NORM | {"gradient": "spectral_sam", "n": 16, "optimizer": "adamw", "lr": 1e-3},
     "mixed moments": {"optimizer": "adamw", "optimizer_state": "mix", "twins": ["sam"], "borrow_preconditioner": True},
+    "reset": {"optimizer": {"name": "torch", "kind": "Adagrad"}, "optimizer_state": "reset", "local_steps": 2},
     "local parameters": {"local_parameters": ["3.*"], "algorithm": "gradient_tracking"},
     "batch norm, sam, CUDA graphs": BATCH_NORM | {"gradient": "sam", "fusion": "never"},
     "twins, CUDA graphs": {"model": "cnn", "twins": ["centralized", "average_direction_sam"], "fusion": "never"},

@@ -38,6 +38,7 @@ from dsgd.study.equivalence.tables import has_separate_twin
 from dsgd.study.equivalence.upgrade import release_notes
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.run import FULL
+from dsgd.training.settings.optimizer_state import RESET
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
@@ -136,6 +137,11 @@ def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:
         yield f"{twin} Centralized training gives the mean gradient to one optimizer."
     elif not arm.twin_is_centralized:
         yield f"{twin} For this run it may differ from centralized training, which was not run."
+    if has_separate_twin(arm) and plan.run.optimizer_state == RESET:
+        yield (
+            "D-SGD and its twins reset their optimizers in each round, and centralized training does not. So the "
+            "difference from it includes the effect of the reset; the difference from the fair twin does not."
+        )
     if has_separate_twin(arm) and type(plan.run.scheme) not in ORDERS:
         algorithm = name_of(plan.run.scheme)
         if centralized_run(plan.first).optimizer == plan.run.optimizer:

@@ -1,0 +1,335 @@
+"""Runs by communication rounds: their length, their optimizers' reset, their schedulers, and their folders."""
+
+import warnings
+from copy import deepcopy
+from dataclasses import dataclass, make_dataclass, replace
+from functools import partial
+
+import numpy as np
+import pytest
+import torch
+from torch import optim
+from torch.nn.functional import cross_entropy
+from torch.nn.utils import parameters_to_vector, vector_to_parameters
+
+import dsgd
+from dsgd import Run
+from dsgd.data import Digits
+from dsgd.errors import ConfigError, KnobError
+from dsgd.gossip import Local
+from dsgd.parallel import Gossip
+from dsgd.recording.checkpoints import latest, save
+from dsgd.recording.stored.opening import partial_run
+from dsgd.reports.measurements import axis_of
+from dsgd.storage.run_folder import steps_of
+from dsgd.study.equivalence.plan import Plan
+from dsgd.training import Sgd, Task, per_round
+from dsgd.training.engine.batched_runs import BatchedRuns, packs
+from dsgd.training.engine.loop import simulate
+from dsgd.training.engine.simulation import Simulation
+from dsgd.training.engine.workload import workloads
+from dsgd.training.provenance.fingerprint import origin
+from dsgd.training.validation.fit import check
+from tests.helpers.fleets import close
+from tests.helpers.large import as_if_large
+from tests.helpers.post import everywhere
+from tests.helpers.worlds import CPU, world_after
+
+DATA = Digits(100, 40)
+RESET = {"rounds": 3, "local_steps": 3, "optimizer_state": "reset", "optimizer": Sgd(0.9)}
+HALVING = {"name": "torch", "kind": "ExponentialLR", "options": {"gamma": 0.5}, "interval": "round"}
+PAUSES = {"graph": "ring", "schedule": {"name": "periodic", "every": 4}}
+CHURN = {"name": "participation", "probability": 0.6, "per": "step"}
+
+
+def small(**settings):
+    """Return a run with 25 examples per node, so that a local epoch has 4 steps."""
+    usual = {"task": DATA, "model": "linear", "n": 4, "batch_size": 8, "lr": 0.05, "dtype": "float64"}
+    return Run(**usual | {"algorithm": "adapt_then_combine"} | settings)
+
+
+@dataclass(frozen=True)
+class Unequal:
+    def shards(self, y, n, seed):
+        return np.arange(2), np.arange(2, 34)
+
+
+def same_bits(one, other):
+    return all(leaf.equal(other.params[name]) for name, leaf in one.params.items())
+
+
+@pytest.mark.parametrize(
+    ("settings", "local_steps"),
+    [
+        ({"local_steps": 7}, 7),
+        ({}, 1),
+        ({"local_epochs": 5}, 20),
+        ({"local_epochs": 0.3}, 2),
+        ({"local_epochs": 2, "batch_size": 25}, 2),
+        ({"local_epochs": 3, "batch_size": "full"}, 3),
+        ({"local_epochs": 1, "n": 2, "task": Task(DATA, Unequal())}, 3),
+    ],
+)
+def test_steps_follow_from_rounds_and_local_epochs(settings, local_steps):
+    run = small(rounds=6, **settings)
+    assert (run.local_steps, run.steps, run.measure_every) == (local_steps, 6 * local_steps, local_steps)
+    assert "task" in settings or dsgd.load_config(run.describe()) == run
+    (line,) = workloads([run, replace(run, seed=1)])
+    assert f"{run.steps} steps" in line
+    assert (f"local_steps={local_steps} " in line) == ("local_epochs" in settings)
+
+
+def test_making_and_describing_a_run_loads_no_data(monkeypatch):
+    monkeypatch.setattr(Digits, "load", None)
+    run = small(rounds=3, local_epochs=2, learning_rate=HALVING, optimizer_state="reset").with_settings(n=5)
+    assert [run.describe()[name] for name in ("steps", "local_steps", "measure_every")] == [None] * 3
+    assert str(run).endswith("rounds=3, local_epochs=2)")
+
+
+def overridden(run, **changes):
+    return dsgd.load_config(run.describe(), [f"{name}={value}" for name, value in changes.items()])
+
+
+@pytest.mark.parametrize("derive", [replace, Run.with_settings, overridden])
+def test_a_new_length_replaces_the_old_one(derive):
+    def lengths(run):
+        return run.rounds, run.steps, run.local_epochs, run.local_steps
+
+    run = small(rounds=3, local_epochs=2)
+    assert lengths(derive(run, batch_size=25)) == (3, 6, 2, 2)
+    assert lengths(derive(run, local_steps=5)) == (3, 15, None, 5)
+    assert lengths(derive(run, steps=16)) == (None, 16, 2, 8)
+    assert lengths(derive(small(steps=10, local_steps=5), rounds=2, local_epochs=1)) == (2, 8, 1, 4)
+
+
+@pytest.mark.parametrize(
+    ("settings", "knob"),
+    [
+        ({"rounds": 2, "steps": 4}, "rounds"),
+        ({"rounds": 2, "epochs": 4}, "epochs"),
+        ({"rounds": 2.5}, "rounds"),
+        ({"rounds": 0}, "rounds"),
+        ({"local_epochs": 1, "local_steps": 1}, "local_epochs"),
+        ({"local_epochs": -1}, "local_epochs"),
+        ({"local_steps": None}, "local_steps"),
+        ({"local_epochs": 1, "algorithm": "centralized"}, "local_epochs"),
+        ({"local_epochs": 1, "task": "no_data", "model": "quadratic", "batch_size": "full"}, "local_epochs"),
+        ({"rounds": 2, "topology": PAUSES}, "topology"),
+        ({"learning_rate": HALVING, "topology": PAUSES}, "topology"),
+        ({"optimizer_state": "reset", "algorithm": "centralized"}, "optimizer_state"),
+        ({"optimizer_state": "reset", "algorithm": "qg_dsgdm"}, "optimizer_state"),
+        ({"optimizer_state": "reset", "algorithm": "ad_psgd"}, "optimizer_state"),
+        ({"optimizer_state": "reset", "max_staleness": 1}, "optimizer_state"),
+    ],
+)
+def test_refusals(settings, knob):
+    with pytest.raises(KnobError) as refusal:
+        check(small(**settings))
+    assert refusal.value.knob == knob
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        ({"local_steps": 23, "epochs": 72}, "rounds=10, or steps=230"),
+        ({"local_epochs": 1, "steps": 9}, "rounds=2, or steps=8"),
+        ({"topology": PAUSES, "steps": 7}, "is steps=8"),
+        ({"local_steps": 4, "rounds": 50, "measure_every": 10}, "measure_every=40"),
+        ({"local_steps": 4, "rounds": 50, "learning_rate": HALVING | {"interval": "step"}}, "interval=round"),
+        ({"local_steps": 4, "rounds": 50, "measure_every": 8}, None),
+        ({"local_steps": 4, "steps": 8}, None),
+        ({"local_steps": 11, "steps": 10}, None),
+        ({"local_steps": 4, "steps": 10, "algorithm": "ad_psgd"}, None),
+    ],
+)
+def test_steps_that_do_not_fit_the_rounds_get_a_warning(settings, advice):
+    with warnings.catch_warnings(record=True) as said:
+        warnings.simplefilter("always")
+        check(small(**settings))
+    assert [advice in str(one.message) for one in said] == [True] * bool(advice)
+
+
+@pytest.mark.slow  # torch's first optimizer imports for two seconds
+@pytest.mark.parametrize(
+    ("schedule", "first"),
+    [
+        (HALVING, 1),
+        (HALVING | {"warmup": 1}, 0.1),
+        (per_round(partial(optim.lr_scheduler.ExponentialLR, gamma=0.5)), 1),
+    ],
+)
+def test_a_scheduler_steps_per_round(schedule, first):
+    run = small(rounds=3, local_epochs=0.5, learning_rate=schedule, lr=1.0)
+    assert [run.when(step).lr for step in range(run.steps)] == [first, 1, 0.5, 0.5, 0.25, 0.25]
+
+
+@pytest.mark.slow
+def test_rounds_end_with_the_bits_of_their_steps_also_resumed_and_on_workers(tmp_path):
+    run = small(**RESET)
+    by_steps = replace(run, steps=9)
+    whole = simulate(Simulation(run, Local(4), CPU))
+    assert same_bits(whole, dsgd.train(by_steps))
+    assert [(row["step"], row["round"]) for row in whole.history] == [(0, 0), (3, 1), (6, 2), (9, 3)]
+    assert ["test_accuracy_replicas_mean" in row for row in whole.history] == [False, False, False, True]
+
+    for step in (3, 4):  # between two rounds, and inside one
+        save(tmp_path, world_after(run, step), origin(run), 1.0)
+        assert same_bits(whole, simulate(Simulation(run, Local(4), CPU), world=latest(tmp_path).world))
+
+    def on_workers(run):
+        return everywhere(((0, 3), (1, 2)), lambda place: simulate(Simulation(run, place, CPU)))[0]
+
+    spread = on_workers(run)
+    assert same_bits(spread, on_workers(by_steps))
+    close(spread, whole)
+
+
+def plain_loop(run, create, pooled=False):
+    """Return the parameters of a loop that builds new optimizers in each round; if `pooled`, of one model."""
+    data, batches = check(run)
+    x, y = torch.from_numpy(data.train.x).double().flatten(1), torch.from_numpy(data.train.y)
+    start = torch.nn.Linear(64, 10).double()
+    vector_to_parameters(world_after(run, 0).ensemble.params.matrix[0].clone(), start.parameters())
+    models = [deepcopy(start) for _ in range(1 if pooled else run.n)]
+    for first in range(0, run.steps, run.local_steps):
+        for node, model in enumerate(models):
+            optimizer = create(model.parameters(), lr=run.lr)
+            for step in range(first, first + run.local_steps):
+                if (present := run.round(step).present) is None or present[node]:
+                    batch = batches.indices(step).flatten() if pooled else batches.indices_of(node, step).copy()
+                    optimizer.zero_grad()
+                    cross_entropy(model(x[batch]), y[batch]).backward()
+                    optimizer.step()
+        rows = torch.stack([parameters_to_vector(model.parameters()) for model in models]).detach()
+        if not pooled:
+            rows = torch.from_numpy(run.round(step).w.sparse().toarray()) @ rows
+        for row, model in zip(rows, models, strict=True):
+            vector_to_parameters(row.clone(), model.parameters())
+    return rows
+
+
+@dataclass(frozen=True)
+class FedProx:
+    def init(self, p):
+        return {"anchor": p.matrix}
+
+    def update(self, grads, memory, p, lr):
+        return (grads + p - p.like(memory["anchor"])) * -lr, memory
+
+
+def fed_prox(parameters, lr):
+    optimizer = optim.SGD(parameters := list(parameters), lr=lr)
+    anchors = [leaf.detach().clone() for leaf in parameters]
+
+    @optimizer.register_step_pre_hook
+    def pull(*_):
+        for leaf, anchor in zip(parameters, anchors, strict=True):
+            leaf.grad += leaf.detach() - anchor
+
+    return optimizer
+
+
+MOMENTUM = partial(optim.SGD, momentum=0.9)
+DAMPENED = partial(optim.SGD, momentum=0.9, dampening=0.5)  # a state of zeros is not that of a new one
+ADAGRAD = partial(optim.Adagrad, initial_accumulator_value=0.3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("links", ["reliable", CHURN])
+@pytest.mark.parametrize(
+    ("optimizer", "create"),
+    [
+        (Sgd(0.9), MOMENTUM),
+        ({"name": "adamw", "eps": 1e-3}, partial(optim.AdamW, eps=1e-3)),
+        (DAMPENED, DAMPENED),
+        (ADAGRAD, ADAGRAD),
+        (
+            {"name": "grouped", "parameters": ["*bias"], "optimizer": {"momentum": 0.9}, "rest": {"momentum": 0.9}},
+            MOMENTUM,
+        ),
+        (FedProx(), fed_prox),
+    ],
+)
+def test_reset_equals_a_loop_with_a_new_optimizer_in_each_round(optimizer, create, links):
+    run = small(**RESET | {"optimizer": optimizer, "links": links, "measure_every": 9})
+    simulation = Simulation(run, Local(4), CPU)
+    world = simulation.start()
+    with as_if_large(100):  # so the steps work in place
+        for _ in range(run.steps):
+            world = simulation.advance(world, spend=True)
+    torch.testing.assert_close(world.ensemble.params.matrix, plain_loop(run, create), rtol=0, atol=1e-12)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("settings", [{}, {"fair_twins": True}, {"links": {"name": "lossy", "probability": 0.3}}])
+def test_twins_reset_too(settings):
+    run = small(**RESET, twins=["centralized"], **settings)
+    twin = world_after(run, run.steps).twins["centralized"].params.matrix[:1]
+    torch.testing.assert_close(twin, plain_loop(run, MOMENTUM, pooled=True), rtol=0, atol=1e-12)
+
+
+def test_runs_that_train_together_reset_as_they_do_alone():
+    runs = [small(**RESET, seed=seed) for seed in range(2)]
+    assert packs(runs) == [[0, 1]]
+    batch = BatchedRuns(runs, CPU)
+    world = batch.start()
+    for _ in range(4):
+        world = batch.advance(world)
+    alone = world_after(runs[1], 4).ensemble.params.matrix
+    torch.testing.assert_close(batch.own(world, 1).ensemble.params.matrix, alone, rtol=0, atol=1e-13)
+
+
+@pytest.mark.slow
+def test_the_equivalence_keeps_the_rounds_at_every_batch_size_and_their_rates_for_the_rival():
+    run = small(rounds=3, local_epochs=1, optimizer_state="reset", learning_rate=HALVING)
+    plan = Plan(run, seeds=1, batches=(16, 64), lr_factors=(1.0,))
+    assert [(one.steps, one.local_steps, one.optimizer_state) for (one,) in plan.runs.values()] == [
+        (12, 4, "reset")
+    ] * 2
+    (rival,) = plan.rivals[16][1.0]
+    assert (rival.local_steps, rival.optimizer_state) == (1, "local")
+    assert [rival.when(step).lr for step in range(12)] == [run.when(step).lr for step in range(12)]
+
+
+@pytest.mark.slow
+def test_a_folder_keeps_its_rounds_and_knows_them_without_the_data(tmp_path):
+    run = small(rounds=2, local_epochs=1)
+    dsgd.train(run, out=tmp_path)
+    with pytest.raises(ConfigError, match="whole rounds of 4 steps"):
+        dsgd.train(run, steps=13, out=tmp_path, resume=True)
+    longer = dsgd.train(run, steps=12, out=tmp_path, resume=True)
+    assert (longer.run.rounds, steps_of(tmp_path), axis_of([longer.run.describe()])) == (3, 12, "round")
+    assert same_bits(longer, dsgd.train(run, rounds=3))
+    mixing = partial_run(tmp_path, ["topology", "local_steps"]).schedule
+    assert [np.trace(mixing(step).sparse().toarray()) < 4 for step in range(4)] == [False, False, False, True]
+
+
+@pytest.mark.slow
+def test_tables_count_the_rounds_of_any_run(tmp_path):
+    found = dsgd.sweep(dsgd.grid(partial(small, steps=12, measure_every=6), local_steps=[2, 3]), out=tmp_path)
+    for results in (found, dsgd.load_runs(tmp_path)):
+        assert sorted(rows[-1]["round"] for rows in results._with_units("round").values()) == [4, 6]
+        assert "rounds to" in str(results.tabulate("round until test_accuracy_mean_model >= 0"))
+
+
+@pytest.mark.slow
+def test_a_subclass_keeps_its_own_rounds_and_local_epochs(tmp_path):
+    kind = make_dataclass("Mine", [("rounds", int, 7), ("local_epochs", int, 5)], bases=(Run,), frozen=True)
+    usual = small()
+    run = kind(usual.task, usual.model, usual.topology, steps=4, local_steps=2)
+    assert "round" not in dsgd.train(run, out=tmp_path).history[-1]
+    longer = dsgd.train(replace(run, steps=6), out=tmp_path, resume=True)
+    assert (steps_of(tmp_path), longer.run.rounds, longer.run.local_steps) == (6, 7, 2)
+    assert same_bits(dsgd.load(tmp_path), longer)
+
+
+@pytest.mark.slow
+def test_the_equivalence_says_that_its_rival_is_not_reset():
+    found = dsgd.equivalence(small(**RESET), seeds=1, points=1, examples=8, lr_factors=[1])
+    assert "includes the effect of the reset" in " ".join(str(found).split())
+
+
+def test_a_script_under_torchrun_is_told_to_reset_its_own_optimizer():
+    with pytest.raises(KnobError, match=r"optimizer\.state\.clear"):
+        Gossip(torch.nn.Linear(2, 2), None, optimizer_state="reset")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dsgd._imports import lazy as _lazy
 from dsgd.data.adapters.custom import Own, from_hugging_face, from_torch, per_replica
+from dsgd.data.adapters.hugging_face import HuggingFace
 from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, AugmentationTraits, Crop, Cutout, Draws, Flip, Mixup
 from dsgd.data.builtin.cifar10 import Cifar10
 from dsgd.data.builtin.cifar100 import Cifar100
@@ -67,6 +68,7 @@ DATASETS: dict[str, type[DataSource]] = {
     "validated": Validated,
     "validated_on": ValidatedOn,
     "resized": Resized,
+    "hugging_face": HuggingFace,
 }
 
 __all__ = [
@@ -95,6 +97,7 @@ __all__ = [
     "Flip",
     "GroupedDirichlet",
     "HeldOut",
+    "HuggingFace",
     "Iid",
     "IndexLists",
     "InputNoise",

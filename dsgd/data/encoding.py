@@ -13,7 +13,7 @@ from dsgd.data.columns import Array
 
 @dataclass(frozen=True)
 class Scale:
-    """A mean and a standard deviation: each is a number, or a nested list in the shape of one input."""
+    """A mean and a standard deviation: each is a number, or a nested list in the shape of one input or pixel."""
 
     mean: Any = 0.0
     deviation: Any = 1.0

@@ -12,9 +12,10 @@ import tempfile
 from pathlib import Path
 
 from dsgd.data.builtin.fashion_mnist import FILES, IMAGES, INSTALLED
+from dsgd.data.download import SETTING
 
 PACKAGE = "dataset-fashion-mnist"
-BY_HAND = f"copy the four files of {PACKAGE} ({', '.join(f'{name}.gz' for name in FILES)}) into the folder by hand"
+INSTEAD = f"add {SETTING}=true to your dsgd command"
 
 
 def fetched(target: Path) -> tuple[Path, ...]:
@@ -41,10 +42,10 @@ def _done(command: list[str], folder: Path) -> None:
     try:
         subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
     except FileNotFoundError as error:
-        raise RuntimeError(f"{command[0]} is not on this machine (it is Debian's and Ubuntu's): {BY_HAND}.") from error
+        raise RuntimeError(f"{command[0]} is not on this machine (it is Debian's and Ubuntu's): {INSTEAD}.") from error
     except subprocess.CalledProcessError as error:
         said = (error.stderr.strip().splitlines() or ["no message"])[-1]
-        raise RuntimeError(f"{' '.join(command)} failed ({said}): run `apt-get update` first, or {BY_HAND}.") from error
+        raise RuntimeError(f"{' '.join(command)} failed ({said}): run `apt-get update` first, or {INSTEAD}.") from error
 
 
 def main(arguments: list[str]) -> int:

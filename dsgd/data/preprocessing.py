@@ -60,7 +60,8 @@ class Preprocessing:
         import torch
 
         x = self._read(rows, options)
-        shapes = {tuple(self.input_shape), *(np.shape(scale.mean) for scale in self.encoding.scales)}
+        scaled = [np.shape(scale.mean) for scale in self.encoding.scales]
+        shapes = {tuple(self.input_shape), *(shape for shape in scaled if shape != (x.shape[1], 1, 1))}
         if others := shapes - {x.shape[1:]}:
             raise InputError(f"rows: got inputs of shape {x.shape[1:]}; expected {min(others)}")
         for scale in self.encoding.scales:

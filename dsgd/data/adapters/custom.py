@@ -170,7 +170,7 @@ def from_hugging_face(
             texts gets.
         y: The column of classes; text labels are numbered in sorted order.
         train: The name of the split with the training examples.
-        test: The name of the split with the test examples; "validation" is taken if there is no "test".
+        test: The name of the split with the test examples; "validation" or "valid" is taken if there is no "test".
         classes: The number of classes; by default the largest label determines it.
         labels: The kind of the labels, as in `from_torch`. "next_token" needs no column of them.
         pad_id: The id that pads texts; by default that of their padding, or of the model.

@@ -22,14 +22,14 @@ from dsgd.data.conversion.stacking import Read, read_examples
 from dsgd.data.conversion.token_rows import TokenRows, token_rows
 from dsgd.data.conversion.values import class_names, read_class, read_input
 from dsgd.data.encoding import Encoding, InputColumn
-from dsgd.data.examples import DataSet
+from dsgd.data.examples import DataSet, Labels
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError
 
 USUAL_X, USUAL_Y = "image", "label"  # the defaults of `from_hugging_face`, which tokenised texts need not have
 MANY_INPUTS = 100  # more columns of inputs are pixels or the like, which no partition wants a copy of
-TEST_SHARE = 0.1  # of texts without a second split
+TEST_SHARE = 0.1  # of data without a second split
 
 
 def of_tables(
@@ -142,14 +142,20 @@ def _of_texts(
     return of_parts(train, test, classes, replace(form, notes=(*form.notes, *notes)), tokens=True)
 
 
+def random_split(rows: int) -> tuple[Labels, Labels]:
+    """Return the training and test rows of a single split, the same in every run."""
+    order = generator(0, "table").permutation(rows)
+    tested, trained = np.split(order, [max(1, round(TEST_SHARE * rows))])
+    return np.sort(trained), np.sort(tested)
+
+
 def _with_test(whole: TokenRows) -> list[TokenRows]:
     """Set a random share of the texts aside for the test, the same in every run."""
     if len(whole.rows) < 2:
         raise InputError("got one text and no split for the test; expected at least two")
-    order = generator(0, "table").permutation(len(whole.rows))
-    tested, trained = np.split(order, [max(1, round(TEST_SHARE * len(order)))])
+    trained, tested = random_split(len(whole.rows))
     parts = {"rows for training, number": trained, "rows for the test, number": tested}
-    return [TokenRows(at, [whole.rows[i] for i in np.sort(some)]) for at, some in parts.items()]
+    return [TokenRows(at, [whole.rows[i] for i in some]) for at, some in parts.items()]
 
 
 def _check_labelled(train: Any, test: Any, y: str, name: str) -> None:

@@ -20,8 +20,8 @@ from dsgd.errors import InputError
 SAVED = ("dataset_dict.json", "dataset_info.json", "state.json")  # files written by save_to_disk of datasets
 
 
-def opened(dataset: str | Path) -> Any:
-    """Open a Hugging Face data set from a folder or by name."""
+def opened(dataset: str | Path, **options: Any) -> Any:
+    """Open a Hugging Face data set from a folder or by name, with `options` for `load_dataset`."""
     try:
         library = import_module("datasets")
     except ModuleNotFoundError:
@@ -29,8 +29,10 @@ def opened(dataset: str | Path) -> Any:
             f"reading {dataset} needs Hugging Face's datasets; pip install datasets, or pass a data set that is loaded"
         ) from None
     if any((Path(dataset) / mark).is_file() for mark in SAVED):
+        if options:
+            raise InputError(f"{dataset}: got a config; expected none for a folder of save_to_disk")
         return library.load_from_disk(str(dataset))
-    return library.load_dataset(str(dataset))
+    return library.load_dataset(str(dataset), **options)
 
 
 def split_of(splits: Any, name: str) -> Any:
@@ -54,9 +56,10 @@ def _remedy_for_one(split: Any) -> str:
 
 
 def tested_on(splits: Any, name: str) -> str:
-    """Return the name of the split for the test. Many data sets have "validation" in place of the default, "test"."""
-    lacks = name == "test" and isinstance(splits, Mapping) and name not in splits
-    return "validation" if lacks and "validation" in splits else name
+    """Return the name of the split for the test. Many data sets have a validation split in place of "test"."""
+    if name != "test" or not isinstance(splits, Mapping):
+        return name
+    return next((split for split in ("test", "validation", "valid") if split in splits), name)
 
 
 def is_table(given: Any) -> bool:

@@ -1,7 +1,6 @@
-"""CIFAR-10: 50,000 + 10,000 colour images of 32 x 32 pixels in ten classes, read from the user's own copy.
+"""CIFAR-10: 50,000 + 10,000 colour images of 32 x 32 pixels in ten classes.
 
-Source: Krizhevsky 2009, Learning Multiple Layers of Features from Tiny Images; the binary version of
-https://www.cs.toronto.edu/~kriz/cifar.html, because unpickling the Python version would run code.
+Source: Krizhevsky 2009, Learning Multiple Layers of Features from Tiny Images; https://www.cs.toronto.edu/~kriz/cifar.html.
 """
 
 from __future__ import annotations
@@ -13,7 +12,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, records_of
+from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, read_batches
+from dsgd.data.download import download_field
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 
@@ -28,14 +28,16 @@ MEAN, STD = (0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616)
 
 @dataclass(frozen=True)
 class Cifar10:
-    """CIFAR-10: 50,000 + 10,000 colour images in ten classes, read from your copy of the files.
+    """CIFAR-10: 50,000 + 10,000 colour images in ten classes.
 
     Images have the shape (3, 32, 32) and are standardised per channel.
 
     - `train_size`: use only the first so many training examples
+    - `download`: download the files if they are missing
     """
 
     train_size: int | None = None
+    download: bool = download_field()
 
     _order = SHUFFLED
 
@@ -44,12 +46,12 @@ class Cifar10:
 
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one of wrong size or labels."""
-        return _load(self, found(10, FILES))
+        return _load(self, found(10, FILES, self.download))
 
 
 @lru_cache(maxsize=2)
 def _load(spec: Cifar10, paths: tuple[Path, ...]) -> DataSet:
-    *train, test = (records_of(path, 10, FILE_BYTES, [10]) for path in paths)
+    *train, test = read_batches(paths, 10, dict.fromkeys(FILES, FILE_BYTES))
     digest = hashlib.sha256()
     for records in (*train, test):
         digest.update(records.data)

@@ -1,6 +1,6 @@
-"""CIFAR-100: 50,000 + 10,000 colour images of 32 x 32 pixels in 100 classes, read from the user's own copy.
+"""CIFAR-100: 50,000 + 10,000 colour images of 32 x 32 pixels in 100 classes.
 
-Source: Krizhevsky 2009, Learning Multiple Layers of Features from Tiny Images; the binary version. Mean and deviation
+Source: Krizhevsky 2009, Learning Multiple Layers of Features from Tiny Images. Mean and deviation
 are those of conf/global_settings.py in github.com/weiaicunzai/pytorch-cifar100.
 """
 
@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
-from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, records_of
+from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, read_batches
+from dsgd.data.download import download_field
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 from dsgd.errors import bad_value
@@ -26,16 +27,18 @@ MEAN, STD = (0.5071, 0.4867, 0.4408), (0.2675, 0.2565, 0.2761)
 
 @dataclass(frozen=True)
 class Cifar100:
-    """CIFAR-100: 50,000 + 10,000 colour images in 100 classes, read from your copy of the files.
+    """CIFAR-100: 50,000 + 10,000 colour images in 100 classes.
 
     Images have the shape (3, 32, 32) and are standardised per channel.
 
     - `train_size`: use only the first so many training examples
     - `labels`: fine for the 100 classes, or coarse for their 20 groups
+    - `download`: download the files if they are missing
     """
 
     train_size: int | None = None
     labels: Literal["fine", "coarse"] = "fine"
+    download: bool = download_field()
 
     _order = SHUFFLED
 
@@ -46,12 +49,12 @@ class Cifar100:
 
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one of wrong size or labels."""
-        return _load(self, found(100, [*FILES]))
+        return _load(self, found(100, [*FILES], self.download))
 
 
 @lru_cache(maxsize=2)
 def _load(spec: Cifar100, paths: tuple[Path, ...]) -> DataSet:
-    train, test = (records_of(path, 100, FILES[path.name] * (2 + PIXELS), [*CLASSES.values()]) for path in paths)
+    train, test = read_batches(paths, 100, {name: count * (2 + PIXELS) for name, count in FILES.items()})
     digest = hashlib.sha256(spec.labels.encode())
     for records in (train, test):
         digest.update(records.data)

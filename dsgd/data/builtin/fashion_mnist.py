@@ -10,6 +10,7 @@ from pathlib import Path
 
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
+from dsgd.data.download import download_field
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 
@@ -20,23 +21,21 @@ FILES = {
     "t10k-labels-idx1-ubyte": "0402a96d92fd2663957122ceb108a494c5af83dab82d92729df917d7dec38c34",
 }
 INSTALLED = "/usr/share/datasets/fashion-mnist"
-REMEDY = (
-    "run `make data` (python -m dsgd.data.fetch) to put it in data/fashion-mnist, "
-    "or set DSGD_DATA to the folder that holds it"
-)
-IMAGES = IdxImages("Fashion-MNIST", FILES, mean=0.2860, std=0.3530, remedy=REMEDY)
+IMAGES = IdxImages("Fashion-MNIST", FILES, mean=0.2860, std=0.3530)
 
 
 @dataclass(frozen=True)
 class FashionMnist:
-    """Fashion-MNIST: 60,000 + 10,000 grey images of clothing in ten classes; `make data` downloads it.
+    """Fashion-MNIST: 60,000 + 10,000 grey images of clothing in ten classes.
 
     Images have the shape (1, 28, 28) and are standardised.
 
     - `train_size`: use only the first so many training examples
+    - `download`: download the files if they are missing
     """
 
     train_size: int | None = None
+    download: bool = download_field()
 
     _order = SHUFFLED
 
@@ -46,4 +45,4 @@ class FashionMnist:
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one with wrong content."""
         folders = *data_folders("fashion-mnist", "FashionMNIST/raw"), Path(INSTALLED)
-        return IMAGES.load(folders, self.train_size)
+        return IMAGES.load(folders, self.train_size, self.download)

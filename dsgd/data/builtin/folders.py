@@ -5,6 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from dsgd.data.download import REMEDY as DOWNLOAD
+
+REMEDY = f"{DOWNLOAD}, or set DSGD_DATA to the folder of your copy"
+
 
 def data_folders(*subfolders: str) -> tuple[Path, ...]:
     """Return the absolute folders to search, in order: each root and its `subfolders`."""

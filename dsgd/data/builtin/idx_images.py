@@ -15,7 +15,8 @@ from pathlib import Path
 
 import numpy as np
 
-from dsgd.data.builtin.folders import data_files
+from dsgd.data.builtin.archives import fetch_archive
+from dsgd.data.builtin.folders import REMEDY, data_files
 from dsgd.data.examples import DataSet, Examples, standardised
 from dsgd.errors import InputError
 
@@ -28,24 +29,29 @@ class IdxImages:
     """A published data set of grey images of 28 x 28 pixels in ten classes.
 
     Args:
-        title: Its name in messages.
+        title: Its name in messages; in lower case, its folder in `ARCHIVES`.
         files: The SHA-256 of each decompressed file, by its name: training images and labels, then those of the test.
         mean: The mean of the training pixels, scaled to [0, 1].
         std: Their standard deviation.
-        remedy: How to get the files.
     """
 
     title: str
     files: Mapping[str, str]
     mean: float
     std: float
-    remedy: str
 
-    def load(self, folders: tuple[Path, ...], train_size: int | None) -> DataSet:
+    def load(self, folders: tuple[Path, ...], train_size: int | None, download: bool = False) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one with wrong content."""
         # Some unpackers take the names that the archives hold, which have a period before "idx".
         names = ((f"{name}.gz", name, name.replace("-idx", ".idx")) for name in self.files)
-        return _load(self, tuple(data_files(some, folders, self.remedy) for some in names), train_size)
+        try:
+            return _load(self, tuple(data_files(some, folders, REMEDY) for some in names), train_size)
+        except (FileNotFoundError, InputError):
+            if not download:
+                raise
+        for name in self.files:
+            fetch_archive(f"{self.title.lower()}/{name}.gz")
+        return self.load(folders, train_size)
 
     def verified_bytes(self, name: str, paths: Sequence[Path]) -> bytes:
         """Return the decompressed bytes of the first path that holds the file `name`. Raise ValueError if none does."""
@@ -61,7 +67,7 @@ class IdxImages:
                 return content
             wrong.append(f"{path}: got a file with SHA-256 {found}; expected the published one,")
         raise InputError(
-            f"{wrong[0]} {expected}, of {self.title} (MNIST and Fashion-MNIST have the same file names): {self.remedy}"
+            f"{wrong[0]} {expected}, of {self.title} (MNIST and Fashion-MNIST have the same file names): {REMEDY}"
         )
 
 

@@ -1,4 +1,4 @@
-"""MNIST: 60,000 + 10,000 grey images of handwritten digits of 28 x 28 pixels, read from the user's own copy.
+"""MNIST: 60,000 + 10,000 grey images of handwritten digits of 28 x 28 pixels.
 
 Source: LeCun, Bottou, Bengio, Haffner 1998, Gradient-based learning applied to document recognition. Mean and deviation
 are those of mnist/main.py in github.com/pytorch/examples.
@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
+from dsgd.data.download import download_field
 from dsgd.data.examples import DataSet, check_train_size
 
 FILES = {
@@ -18,27 +19,27 @@ FILES = {
     "t10k-images-idx3-ubyte": "0fa7898d509279e482958e8ce81c8e77db3f2f8254e26661ceb7762c4d494ce7",
     "t10k-labels-idx1-ubyte": "ff7bcfd416de33731a308c3f266cc351222c34898ecbeaf847f06e48f7ec33f2",
 }
-REMEDY = (
-    "put MNIST's four files into data/mnist, or let torchvision.datasets.MNIST('data', download=True) fetch them, "
-    "or set DSGD_DATA to the folder that holds them"
-)
-IMAGES = IdxImages("MNIST", FILES, mean=0.1307, std=0.3081, remedy=REMEDY)
+IMAGES = IdxImages("MNIST", FILES, mean=0.1307, std=0.3081)
 
 
 @dataclass(frozen=True)
 class Mnist:
-    """MNIST: 60,000 + 10,000 grey images of handwritten digits, read from your copy of the files.
+    """MNIST: 60,000 + 10,000 grey images of handwritten digits.
 
     Images have the shape (1, 28, 28) and are standardised.
 
     - `train_size`: use only the first so many training examples
+    - `download`: download the files if they are missing
     """
 
     train_size: int | None = None
+    download: bool = download_field()
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)
 
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one with wrong content."""
-        return IMAGES.load(data_folders("mnist", "MNIST", "MNIST/raw"), self.train_size)
+        return IMAGES.load(
+            data_folders("mnist", "MNIST", "MNIST/raw", "mnist/MNIST/raw"), self.train_size, self.download
+        )

@@ -1,0 +1,159 @@
+"""A Hugging Face data set as a task, by its name or its folder."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dsgd.data.adapters import frames
+from dsgd.data.adapters.custom import from_hugging_face
+from dsgd.data.adapters.frame_sources import USUAL_X, USUAL_Y, random_split
+from dsgd.data.adapters.hub import open_splits
+from dsgd.data.changes import Versions
+from dsgd.data.conversion.labels import Kind
+from dsgd.data.download import download_field
+from dsgd.data.encoding import Scale
+from dsgd.data.examples import DataSet, Pixels
+from dsgd.errors import KnobError, bad_value
+from topologies.formats.files import version
+
+GREY = ("1", "L", "LA")  # Pillow's modes
+LARGEST_SIZE = 1024
+WATCHED_FILES = 100  # of a folder, for changes while a program runs; it may have a file for each image
+
+
+@dataclass(frozen=True)
+class HuggingFace:
+    """A Hugging Face data set of images, numbers or tokenised texts, by name or folder; needs the extra `hub`.
+
+    Images are standardised per channel. If some have colour, all become RGB.
+
+    - `path`: a name on the Hub, such as zh-plus/tiny-imagenet, or a local folder
+    - `config`: the configuration (subset), if the data set has several
+    - `revision`: a commit, tag or branch on the Hub
+    - `x`: the input column, or a list of columns; by default the only column of images, or the tokens
+    - `y`: the label column
+    - `train`: the training split
+    - `test`: the test split; by default test, validation or valid, or a random tenth of the only split
+    - `labels`: the kind of the labels, as in `from_torch`
+    - `size`: resize images to this height and width
+    - `download`: download the data set if it is not in the cache
+    """
+
+    path: str
+    config: str | None = None
+    revision: str | None = None
+    x: str | tuple[str, ...] | None = None
+    y: str = USUAL_Y
+    train: str = "train"
+    test: str = "test"
+    labels: Kind = "auto"
+    size: int | None = None
+    download: bool = download_field()
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "path", str(self.path))
+        if isinstance(self.x, list):
+            object.__setattr__(self, "x", tuple(self.x))
+        if not self.path:
+            raise bad_value("path", self.path, "a name on the Hub, or a folder")
+        if self.size is not None and not 1 <= self.size <= LARGEST_SIZE:
+            raise bad_value("size", self.size, f"1 to {LARGEST_SIZE}")
+
+    def load(self) -> DataSet:
+        """Load the data set. Raise FileNotFoundError if it is missing, ValueError if a split or column does not fit."""
+        files = islice(Path(self.path).expanduser().absolute().rglob("*"), WATCHED_FILES)
+        return _load(self, tuple((file, version(file)) for file in files))
+
+
+@lru_cache(maxsize=2)
+def _load(spec: HuggingFace, versions: Versions) -> DataSet:
+    """Convert the data set; `versions` keeps outdated data from being taken out of the cache."""
+    splits, notes = _two_splits(spec)
+    images = [name for name, kind in splits[spec.train].features.items() if type(kind).__name__ == "Image"]
+    x = spec.x or (images[0] if len(images) == 1 else USUAL_X)
+    if x in images:
+        splits = _with_uniform_images(splits, str(x), spec)
+    elif spec.size:
+        raise bad_value("size", spec.size, "none, since x is no column of images")
+
+    data = from_hugging_face(splits, x, spec.y, train=spec.train, test=spec.test, labels=spec.labels).load()
+    data = replace(data, description=replace(data.description, notes=(*data.description.notes, *notes)))
+    return _standardise(data) if x in images else data
+
+
+def _two_splits(spec: HuggingFace) -> tuple[dict[str, Any], list[str]]:
+    """Return the training and test splits by name, and a note if dsgd has made them."""
+    splits = open_splits(spec.path, spec.config, spec.revision, spec.download)
+    if not isinstance(splits, Mapping):
+        splits = {"train": splits}
+    train = frames.split_of(splits, spec.train)
+    if len(splits) == 1 and spec.test == "test" != spec.train:
+        trained, tested = map(train.select, random_split(len(train)))
+        return {spec.train: trained, "test": tested}, ["tested on a random tenth"]
+    test = frames.tested_on(splits, spec.test)
+    return {spec.train: train, test: frames.split_of(splits, test)}, []
+
+
+def _with_uniform_images(splits: Mapping[str, Any], x: str, spec: HuggingFace) -> dict[str, Any]:
+    """Return the splits as columns, in which all images have the same channels and size."""
+    for name, table in splits.items():
+        frames.check_columns(table, [x, spec.y], name)
+    has_colour = any(image and image.mode not in GREY for table in splits.values() for image in table[x])
+    columns = {}
+    for name, table in splits.items():
+        images = _Images(table[x], "RGB" if has_colour else "L", spec.size)
+        columns[name] = {spec.y: table[spec.y], **frames.values_of(table), x: images}
+    return columns
+
+
+@dataclass(frozen=True)
+class _Images:
+    """A column of images that are converted as they are read."""
+
+    column: Any
+    mode: str
+    size: int | None
+
+    def __len__(self) -> int:
+        return len(self.column)
+
+    def __iter__(self) -> Iterator[Pixels]:
+        from PIL.Image import Resampling
+
+        first = None
+        for row, image in enumerate(self.column):
+            if image is None or image.mode[0] in "IF":  # Pillow would clip deeper pixels
+                got = f"the mode {image.mode}" if image else "no image"
+                raise KnobError("x", f"got {got} in row {row}; expected an image of 8 bits per channel")
+            image = image.convert(self.mode)
+            if self.size:
+                image = image.resize((self.size, self.size), Resampling.BILINEAR)
+            first = first or image.size
+            if image.size != first:
+                raise KnobError("size", f"got none for images of {first} and {image.size} pixels; expected one for all")
+            yield np.asarray(image)
+
+
+def _standardise(data: DataSet) -> DataSet:
+    """Standardise each channel by the training images, in place: a copy may take gigabytes."""
+    x = data.train.x
+    mean = x.mean(axis=(0, 2, 3), dtype=np.float64)
+    squares = np.einsum("nchw,nchw->c", x, x, dtype=np.float64) / x[:, 0].size
+    # Rounded, so that all machines get the same inputs.
+    deviation = np.sqrt(np.maximum(squares - mean**2, 0)).round(4)
+    deviation[deviation == 0] = 1
+    scale = Scale(mean.round(4)[:, None, None].tolist(), deviation[:, None, None].tolist())
+    for images in (x, data.test.x):
+        images -= np.asarray(scale.mean)
+        images /= np.asarray(scale.deviation)
+    encoding = replace(data.description.encoding, scales=(scale,))
+    sha256 = hashlib.sha256(f"{data.sha256} standardised".encode()).hexdigest()
+    return replace(data, sha256=sha256, description=replace(data.description, encoding=encoding))

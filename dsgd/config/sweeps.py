@@ -13,7 +13,9 @@ from itertools import product
 from math import prod
 from typing import TYPE_CHECKING, Any
 
+from dsgd.data.download import SETTING as DOWNLOAD
 from dsgd.storage.safe_yaml import read_text
+from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
@@ -71,6 +73,17 @@ def key_of(word: str) -> str:
     return word.partition("=")[0].strip()
 
 
+def split_download(words: Sequence[str]) -> tuple[bool, list[str]]:
+    """Return the value of `task.download`, which decides no result, and the other overrides."""
+    download, others = False, []
+    for word in words:
+        if key_of(word) == DOWNLOAD:
+            download = plain(bool, read_text(word.partition("=")[2], DOWNLOAD, DOWNLOAD), DOWNLOAD)
+        else:
+            others.append(word)
+    return download, others
+
+
 def split_values(text: str) -> tuple[str, ...]:
     """Split a text at commas outside of brackets, braces and quotes, and strip spaces."""
     parts, depth, quote = [""], 0, ""
@@ -100,7 +113,7 @@ def file_name_of(choice: Choice) -> str:
 
 
 def _problems(key: str, values: Sequence[str]) -> Iterator[str]:
-    if key.partition(".")[0] in NOT_SWEPT:
+    if key.partition(".")[0] in NOT_SWEPT or key == DOWNLOAD:
         yield f"{key}: got {len(values)} values; expected one, since it does not change the results"
     if "" in values:
         yield f"{key}: got an empty value next to a comma; remove the comma, or quote it if it is part of a value"

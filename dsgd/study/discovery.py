@@ -166,6 +166,9 @@ def study_folder(study: Study, preset: str | None = None, seed: int | None = Non
 
     Another seed than the preset's, or changed settings in `words`, give another folder.
     """
+    from dsgd.config.sweeps import split_download
+
+    _, words = split_download(words)
     name, settings = settings_of(study, preset)
     other = "" if seed in (None, settings.seed) else f"-seed-{seed}"
     changed = f"-changed-{hashlib.sha256(' '.join(words).encode()).hexdigest()[:8]}" if words else ""

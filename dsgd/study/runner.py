@@ -127,7 +127,7 @@ def conduct(
             and the seconds left (None: not known yet).
         workers: The number of processes that train at the same time.
         changes: Replace fields of the preset's settings.
-        words: The same changes as on the command line.
+        words: The same changes as on the command line. With "task.download=true", missing data are downloaded.
         where: The overrides for the backend. They are stored with `words` for the command that continues the study.
         tell: Receives a message when the seeds are doubled.
         key: Returns the name under which a run is stored; by default a digest of all that decides its result.
@@ -178,6 +178,7 @@ class StudyJob:
     words: Sequence[str] | None
     key: Callable[[Run], str] | None = None
     tell: Callable[[str], None] = say
+    download: bool = False
 
     @classmethod
     def of(
@@ -190,24 +191,31 @@ class StudyJob:
     ) -> StudyJob:
         """Return the job of a changed preset. Without `changes`, they are read from the words."""
         from dsgd import config
+        from dsgd.config.sweeps import split_download
+        from dsgd.data.download import with_download
 
+        download, words = split_download(words)
         preset, settings = settings_of(study, preset, seed)
         if changes is None:
             changes = config.changes(settings, words)
         known = [field.name for field in fields(settings)]
         if unknown := [name for name in changes if name not in known]:
             raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
+        if download:  # first, since settings may load their data to check themselves
+            settings = with_download(settings)
+            changes = {name: with_download(value) for name, value in changes.items()}
         settings = replace(settings, **changes)
         if settings.seeds < 1:
             raise bad_value("seeds", settings.seeds, "at least 1")
-        return cls(study, preset, settings, words if words or not changes else None)
+        return cls(study, preset, settings, words if words or not changes else None, download=download)
 
     def command(self, where: Sequence[str], folder: Path) -> list[str]:
         """Return the words of the command that continues the study; none if no command can."""
         name = self.describe()["study"]
         if not name or self.words is None:
             return []
-        return _line(self, name, [*self.words, *where, *plugins.named(), "--out", str(folder)])
+        download = ["task.download=true"] if self.download else []
+        return _line(self, name, [*self.words, *download, *where, *plugins.named(), "--out", str(folder)])
 
     def samples(self) -> Sequence[Run]:
         return ()
@@ -289,9 +297,12 @@ def _further(
 
 def _trained(job: StudyJob, runs: Mapping[Any, Run], trainer: Trainer) -> tuple[dict[Any, Path], int]:
     """Train the missing runs; return the folders of all runs and the number trained."""
+    from dsgd.data.download import with_download
     from dsgd.study.sweeps.placement import place
     from dsgd.training.provenance.fingerprint import key
 
+    if job.download:  # for data that the settings do not name
+        runs = {label: with_download(run) for label, run in runs.items()}
     keys = {str(label): label for label in runs}
     placed = place(trainer.kept.folder, {text: runs[label] for text, label in keys.items()}, keys, key=job.key or key)
     marking = {"study": study_name(job.study)}

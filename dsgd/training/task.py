@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from operator import call as call_module
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -77,6 +77,19 @@ def with_rule(task: Task, legacy: bool) -> Task:
     """Return the task with the legacy sampling rule or the seeded one."""
     task = marked(task, _legacy=legacy)
     return with_split_rule(task, split_rule(task))
+
+
+def without_downloads(settings: Any) -> Any:
+    """Return a configuration without the permission to download. A custom task keeps its own parameter of that name."""
+    if isinstance(settings, list):
+        return [without_downloads(item) for item in settings]
+    if not isinstance(settings, Mapping):
+        return settings
+    kept = {key: without_downloads(value) for key, value in settings.items()}
+    kind: Any = TASKS.get(str(kept.get("name")))
+    if kind and not any(f.name == "download" and f.repr for f in fields(kind)):
+        kept.pop("download", None)
+    return kept
 
 
 def assumed_order(task: Task) -> Order:

@@ -12,6 +12,7 @@ from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
 from dsgd.config.plugins import Unloaded
+from dsgd.config.sweeps import split_download
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.resumed import in_unit_of, length_given
@@ -80,7 +81,7 @@ def finished(path: Path) -> dict[str, Any] | None:
 
 def refuse_other_settings(overrides: Sequence[str], changeable: Sequence[str] = CHANGEABLE) -> None:
     """Raise ConfigError for an override of a setting that must stay as it is."""
-    for override in overrides:
+    for override in split_download(overrides)[1]:
         if override.partition("=")[0].partition(".")[0].strip() not in changeable:
             allowed = ", ".join(changeable)
             raise ConfigError(

@@ -26,8 +26,9 @@ from dsgd.cli.train.sweep import show_table
 from dsgd.config import Config, ConfigError, load
 from dsgd.config.plugins import unloaded_code
 from dsgd.config.program_parts import program_parts
-from dsgd.config.sweeps import file_name_of, key_of
+from dsgd.config.sweeps import file_name_of, key_of, split_download
 from dsgd.config.typed_settings import TypedSettings
+from dsgd.data.download import with_download
 from dsgd.errors import UserError
 from dsgd.recording.recorded import resume_command
 from dsgd.recording.stored.evidence import Evidence
@@ -56,6 +57,8 @@ from dsgd.study.sweeps.sweep import SweepJob, Swept
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.tuning_job import TuningJob
 from dsgd.training.provenance.plugins import named
+from dsgd.training.settings.run_fields import read_task
+from dsgd.training.task import TASKS
 
 
 @job_errors(refusals=())
@@ -79,6 +82,8 @@ def resume_all(
     refuse_reserved(folder)
     resume = Resume(folder, kind, overrides, track, only)
     requests, _ = read_requests(folder / KINDS[kind].subfolder)
+    if split_download(overrides)[0]:
+        _download_data(requests)
     # The index of a sweep has the runs of all its commands and calls.
     is_indexed = kind == "sweep" and any(request.order for request in requests)
     outcome = (
@@ -100,6 +105,14 @@ def resume_all(
     else:
         done = f"the runs of {folder} are finished; for the report, {resume.remedy(requests[-1])}"
         output.show({"folder": str(folder), "note": done}, done, as_json)
+
+
+def _download_data(requests: Sequence[Request]) -> None:
+    """Download the data of the recorded runs, without which no job can be built again."""
+    tasks = {str(entry.config.get("task")): entry.config.get("task") for one in requests for entry in one.entries}
+    for task in tasks.values():
+        if isinstance(task, dict) and task.get("name") in TASKS:
+            with_download(read_task(task, "task")).data.load()
 
 
 @dataclass(frozen=True)

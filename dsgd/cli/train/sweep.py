@@ -38,6 +38,7 @@ from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob, Swept
+from dsgd.training.task import without_downloads
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -48,10 +49,22 @@ if TYPE_CHECKING:
 FINISHED = ("ok", "diverged", "unsupported")
 
 
+def _fixed_settings(typed: TypedSettings) -> dict[str, Any]:
+    """Return the settings that are not swept, as they would be typed without `task.download`."""
+    words = typed.sweep.fixed()
+    first, _ = with_overrides(typed.content, typed.sweep.overrides(next(typed.sweep.choices())))
+    if without_downloads(first) != first:
+        words = [word for word in words if not key_of(word).endswith(".download")]
+    given, _ = with_overrides(typed.content, words)
+    settings = without_downloads(given)
+    if settings.get("task") != given.get("task") and [*settings["task"]] == ["name"]:
+        settings["task"] = settings["task"]["name"]
+    return settings
+
+
 def default_folder(typed: TypedSettings, name: str) -> Path:
     """Return a folder in `runs` whose name depends on the swept parameters, not on their values."""
-    given, _ = with_overrides(typed.content, typed.sweep.fixed())
-    told = {name: value for name, value in given.items() if name not in BESIDE_RUN}
+    told = {name: value for name, value in _fixed_settings(typed).items() if name not in BESIDE_RUN}
 
     def named(settings: Mapping[str, Any]) -> Path:
         digest = hashlib.sha256(json.dumps([settings, sorted(typed.sweep.swept)], sort_keys=True).encode())

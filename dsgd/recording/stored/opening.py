@@ -47,7 +47,7 @@ from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
 from dsgd.training.settings.changed_topology import with_comparable_graphs
 from dsgd.training.settings.named_network import network_decides
-from dsgd.training.task import Task, with_rule
+from dsgd.training.task import Task, with_rule, without_downloads
 from topologies import NetworkProfile, Schedule
 
 if TYPE_CHECKING:
@@ -172,8 +172,8 @@ def _absent_task(path: Path) -> Task:
 
 
 def stored_settings(path: Path, config: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Return a folder's upgraded configuration, which names the folder's copies of files."""
-    return networks.upgrade_settings(path, placed(path / CONFIG, config or read_config(path)))
+    """Return a folder's upgraded configuration, which names the folder's copies of files and downloads nothing."""
+    return networks.upgrade_settings(path, placed(path / CONFIG, without_downloads(config or read_config(path))))
 
 
 def _with_kept_source(evidence: Evidence, run: Run) -> Run:

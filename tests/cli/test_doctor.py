@@ -16,7 +16,7 @@ def test_the_doctor_reports_and_changes_nothing(dsgd_command, tmp_path):
     status, out, _ = dsgd_command("doctor", "--json")
     found = json.loads(out)
     assert (status, found["data"]["digits"], found["runs_writable"]) == (0, "found", True)
-    assert "make data" in found["data"]["fashion_mnist"]
+    assert "task.download=true" in found["data"]["fashion_mnist"]
     assert torch.__version__.startswith(found["packages"]["torch"])  # whose metadata may leave out its +cu130
     assert not list(tmp_path.iterdir())
     assert "packages.torch" in dsgd_command("doctor")[1]

@@ -40,7 +40,7 @@ def test_train_size_and_hash(folder):
 def test_missing(tmp_path, monkeypatch):
     monkeypatch.setenv("DSGD_DATA", str(tmp_path))
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(FileNotFoundError, match=r"data_batch_1\.bin: no such file in .* unpack"):
+    with pytest.raises(FileNotFoundError, match=r"data_batch_1\.bin: no such file in .* task\.download=true"):
         Cifar10().load()
 
 

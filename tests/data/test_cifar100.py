@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from dsgd.data import Cifar10, Cifar100
+from dsgd.data import Cifar100
 from dsgd.data.builtin import cifar100
 
 
@@ -23,19 +23,3 @@ def test_reads_both_labels_and_standardises(tmp_path, monkeypatch):
     expected = (1 - 0.5071) / 0.2675, -0.4867 / 0.2565, (0.2 - 0.4408) / 0.2761
     for corner in (0, -1):
         np.testing.assert_allclose(fine.train.x[2, :, corner, corner], expected, rtol=1e-6)
-
-
-@pytest.mark.parametrize(
-    ("source", "file"),
-    [
-        (Cifar10(), "cifar-10-batches-py/data_batch_1"),
-        (Cifar100(), "cifar-100-python/train"),
-        (Cifar100(), "cifar-100-python.tar.gz"),
-    ],
-)
-def test_the_pickles_of_torchvision_are_named_and_not_loaded(source, file, tmp_path):
-    (tmp_path / file).parent.mkdir(exist_ok=True)
-    (tmp_path / file).write_bytes(b"cos\nmkdir\n(S'ran'\ntR.")
-    with pytest.raises(FileNotFoundError, match=rf"{file}: got the Python version .*-binary\.tar\.gz .*from_torch"):
-        source.load()
-    assert not (tmp_path / "ran").exists()

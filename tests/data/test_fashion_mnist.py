@@ -53,7 +53,7 @@ def test_missing(tmp_path, monkeypatch):
     monkeypatch.setenv("DSGD_DATA", str(tmp_path / "mine"))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(fashion_mnist, "INSTALLED", str(tmp_path / "installed"))
-    with pytest.raises(FileNotFoundError, match="make data") as caught:
+    with pytest.raises(FileNotFoundError, match=r"task\.download=true") as caught:
         FashionMnist().load()
     for looked in ("mine", "mine/fashion-mnist", "data", "data/fashion-mnist", "installed"):
         assert f"{tmp_path / looked}" in str(caught.value)

@@ -22,6 +22,7 @@ DOCUMENTS = [
 ]  # which .ci/newcomer runs, all of it
 
 NOT_RUN = {
+    r".*download=true": "would download: tests/data/test_download.py",
     r"pip |python3 -m venv|apt-get ": "installs",
     r"pip-audit |pip-licenses ": "asks for the advisories and licences of what is installed",
     r"make |pytest": "the Makefile's targets, which continuous integration runs",

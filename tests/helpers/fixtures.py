@@ -5,6 +5,7 @@ import os
 import random
 import sys
 from collections import ChainMap
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
@@ -18,6 +19,7 @@ from dsgd import cli
 from dsgd.cli.train import cost_estimate
 from dsgd.data import Digits
 from dsgd.data.builtin import fashion_mnist
+from dsgd.data.builtin.archives import ARCHIVES
 from dsgd.data.builtin.fashion_mnist import INSTALLED
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
@@ -25,10 +27,29 @@ from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.task import Task
+from tests.helpers.archives import serve_archives
 from tests.helpers.forks import forking
 from tests.helpers.machine import REAL_DATA
 from tests.helpers.waiting import DEADLINE
 from topologies import Static, Topology
+
+
+class _NoMirrors:
+    def __iter__(self):
+        pytest.fail("this would download a real data set; use the fixture archive_server")
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_real_downloads():
+    with patch.dict(ARCHIVES, {name: replace(archive, mirrors=_NoMirrors()) for name, archive in ARCHIVES.items()}):
+        yield
+
+
+@pytest.fixture
+def archive_server(tmp_path, monkeypatch):
+    """An empty data folder and a server of toy archives. After `.publish_cifar(train=300)`, task.download works."""
+    with serve_archives(tmp_path, monkeypatch) as server:
+        yield server
 
 
 @pytest.fixture(autouse=True, scope="session")

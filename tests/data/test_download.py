@@ -1,0 +1,258 @@
+"""`task.download`, against a server on 127.0.0.1."""
+
+import os
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import dsgd
+from dsgd.cli.train.sweep import default_folder
+from dsgd.config import load_config
+from dsgd.config.typed_settings import TypedSettings
+from dsgd.data import Cifar10, FashionMnist, HuggingFace, Mnist
+from dsgd.data.builtin import archives, cifar_files, fashion_mnist, idx_images, mnist
+from dsgd.errors import InputError
+from dsgd.study.discovery import find_study, study_files
+from dsgd.study.runner import StudyJob
+from dsgd.training.provenance.fingerprint import key, origin
+from dsgd.training.provenance.own_parts import undescribed
+
+DOWNLOAD = "task.download=true"
+SMALL = ["task=cifar10", "model=linear", "n=2", "batch_size=4", "steps=2", "lr=0.001"]
+ARCHIVE = "cifar-10-python.tar.gz"
+FAILURES = {"cut": "IncompleteRead", "altered": "SHA-256", "longer": "longer", "stalled": "timed out", "missing": "404"}
+
+
+@pytest.fixture
+def server(archive_server):
+    archive_server.publish_cifar(40, 10)
+    return archive_server
+
+
+@pytest.mark.parametrize(
+    ("kind", "folder", "module"), [(Mnist, "mnist", mnist), (FashionMnist, "fashion-mnist", fashion_mnist)]
+)
+def test_idx_files_are_downloaded_once_and_only_with_the_setting(archive_server, kind, folder, module):
+    archive_server.publish_idx(folder, module.FILES)
+    with pytest.raises(FileNotFoundError, match=DOWNLOAD):
+        kind().load()
+    assert archive_server.requests == []
+    for download in (True, True, False):
+        assert kind(3, download=download).load().train.y.tolist() == [0, 1, 2]
+    assert len(archive_server.requests) == 4
+    (archive_server.folder / folder / "train-labels-idx1-ubyte.gz").write_bytes(b"cut")
+    assert len(kind(download=True).load().train) == 20
+    assert len(archive_server.requests) == 5
+
+
+@pytest.mark.parametrize("mirror", FAILURES)
+def test_a_failed_download_leaves_nothing_behind(archive_server, monkeypatch, mirror):
+    if mirror == "stalled":
+        monkeypatch.setattr(archives, "TIMEOUT", 0.05)
+    archive_server.publish_cifar(5, 1, mirrors=[mirror])
+    with pytest.raises(InputError, match=FAILURES[mirror]):
+        Cifar10(download=True).load()
+    assert [*archive_server.folder.iterdir()] == []
+
+
+def test_the_next_address_follows_any_failure(archive_server, capsys):
+    mirrors = ["missing", "cut", "altered", "longer", "good", "unused"]
+    archive_server.publish_cifar(5, 1, mirrors=mirrors)
+    assert len(Cifar10(download=True).load().train) == 5
+    assert archive_server.requests == [f"/{mirror}/{ARCHIVE}" for mirror in mirrors[:-1]]
+    out, err = capsys.readouterr()
+    size = len(archive_server.files[ARCHIVE]) / 1000
+    assert (out, f"{size:.1f}/{size:.1f} kB" in err) == ("", True)
+
+
+@pytest.mark.parametrize(("owner", "method"), [(archives._Buffer, "write"), (Path, "replace")])
+def test_ctrl_c_leaves_nothing_behind(server, monkeypatch, owner, method):
+    def interrupt(*arguments):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(owner, method, interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        Cifar10(download=True).load()
+    assert [*server.folder.iterdir()] == []
+
+
+def test_a_cut_archive_is_replaced_only_with_the_setting(server):
+    server.folder.mkdir()
+    (server.folder / ARCHIVE).write_bytes(server.files[ARCHIVE][:-1])
+    with pytest.raises(InputError, match=f"cut or altered .*{DOWNLOAD}"):
+        Cifar10().load()
+    assert len(Cifar10(download=True).load().train) == 40
+
+
+def test_an_unusable_folder_is_named_before_the_download(server):
+    server.folder.touch()
+    with pytest.raises(InputError, match="DSGD_DATA"):
+        Cifar10(download=True).load()
+    assert server.requests == []
+
+
+def test_simultaneous_loads_share_one_download(server):
+    with ThreadPoolExecutor(4) as pool:
+        digests = {data.sha256 for data in pool.map(Cifar10.load, [Cifar10(download=True)] * 4)}
+    assert (len(digests), len(server.requests)) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    "task", ["cifar10", "{name: label_noise, share: 0.1, source: {name: resized, size: 4, source: cifar10}}", "digits"]
+)
+def test_the_setting_reaches_sources_and_is_no_part_of_the_identity(server, task):
+    run = load_config(None, [*SMALL, f"task={task}", DOWNLOAD])
+    other = load_config(None, [*SMALL, f"task={task}"])
+    assert len(server.requests) == (task != "digits")
+    assert (run, key(run), origin(run), run.describe()) == (other, key(other), origin(other), other.describe())
+
+
+@dataclass(frozen=True)
+class Subclass(Cifar10):
+    pass
+
+
+def test_the_inherited_field_adds_no_digest_to_a_subclass():
+    assert [*undescribed(dsgd.Run(task=Subclass(download=True)))] == []
+
+
+@pytest.mark.parametrize(
+    ("content", "words", "plain"),
+    [
+        ({}, ["task=mnist", DOWNLOAD], ["task=mnist"]),
+        ({}, ["task=mnist,cifar10", DOWNLOAD], ["task=mnist,cifar10"]),
+        ({"task": {"name": "mnist", "download": True}}, [], ["task=mnist"]),
+    ],
+)
+def test_a_sweep_has_the_same_default_folder(content, words, plain):
+    assert default_folder(TypedSettings(words, "", content), "a") == default_folder(TypedSettings(plain, "", {}), "a")
+
+
+@pytest.mark.parametrize("command", ["run task=cifar10", "run task=digits", "study baseline"])
+@pytest.mark.parametrize("value", ["maybe", "true,false"])
+def test_other_values_are_refused(dsgd_command, command, value):
+    status, _, err = dsgd_command(*command.split(), f"task.download={value}")
+    assert (status, "task.download: got" in err) == (2, True)
+
+
+@pytest.mark.parametrize("length", ["steps=2", "epochs=1"])
+def test_a_command_tries_each_address_once(archive_server, dsgd_command, length):
+    archive_server.publish_cifar(5, 1, mirrors=["cut"])
+    assert dsgd_command("run", "task=cifar10", length, DOWNLOAD)[0] == 2
+    assert (len(archive_server.requests), Path("runs").exists()) == (1, False)
+
+
+@pytest.mark.slow
+def test_a_folder_downloads_only_if_its_user_says_so(server, dsgd_command):
+    assert DOWNLOAD in dsgd_command("run", *SMALL, "--dry-run")[2]
+    assert dsgd_command("run", *SMALL, DOWNLOAD, "--out", "run")[0] == 0
+    assert dsgd_command("resume", "run", "steps=3")[0] == 0
+    shutil.rmtree(server.folder)
+    config = Path("run/config.yaml")
+    assert "download" not in config.read_text()
+    config.write_text(config.read_text().replace("  name: cifar10\n", "  name: cifar10\n  download: true\n"))
+    assert "download" in config.read_text()
+    assert not dsgd.load("run").run.task.data.download
+    assert DOWNLOAD in dsgd_command("resume", "run", "steps=4")[2]
+    assert len(server.requests) == 1
+    config.write_text(config.read_text().replace("  download: true\n", ""))
+    assert dsgd_command("resume", "run", "steps=4", DOWNLOAD)[0] == 0
+
+
+STUDY = """
+from dataclasses import dataclass
+from dsgd import Run
+from dsgd.study import Report
+
+@dataclass(frozen=True)
+class Settings:
+    seeds: int = 1
+    seed: int = 0
+
+question, presets = "Does it run?", {"standard": Settings()}
+
+def runs(settings):
+    return {"only": Run(task="cifar10", model="linear", n=2, batch_size=4, steps=2)}
+
+def report(settings, results):
+    return Report([], answer="Yes.")
+"""
+JOBS = {
+    "run": [*SMALL, "seed=0,1"],
+    "tune": [*SMALL, "lr=0.001,0.002", "--widen=0"],
+    "equivalence": [*SMALL, "n=4", "steps=3", "--seeds=1", "--points=1", "--examples=8", "--lr-factors=none"],
+    "study": ["own.py"],
+}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("job", JOBS)
+def test_a_job_is_reused_and_resumed_with_and_without_the_setting(server, dsgd_command, own_parts, job):
+    def succeed(*words):
+        status, _, err = dsgd_command(*words)
+        assert status == 0, err
+        return {path: path.stat().st_mtime_ns for path in Path("runs").rglob("metrics.jsonl")}
+
+    Path("own.py").write_text(STUDY)
+    trained = succeed(job, *JOBS[job], DOWNLOAD)
+    assert succeed(job, *JOBS[job]) == succeed(job, *JOBS[job], DOWNLOAD) == trained
+    (folder,) = map(str, Path("runs").iterdir())
+    shutil.rmtree(server.folder)
+    for reader in ("report", "table", "runs", "show"):
+        dsgd_command(reader, folder)
+    assert len(server.requests) == 1
+    shutil.rmtree(min(trained).parent)
+    assert succeed("resume", folder, DOWNLOAD, *["--study=own.py"] * (job == "study")).keys() == trained.keys()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("backend", ["processes", pytest.param("ray", marks=pytest.mark.cluster)])
+def test_workers_without_the_files_download_them_once(server, dsgd_command, own_parts, backend):
+    Path("node.py").write_text(
+        "import os\n"
+        "from dsgd.data.builtin.archives import ARCHIVES, Archive\n"
+        f"ARCHIVES[{ARCHIVE!r}] = {archives.ARCHIVES[ARCHIVE]!r}\n"
+        f"node = 'driver' if os.getpid() == {os.getpid()} else 'worker'\n"
+        f"os.environ['DSGD_DATA'] = os.path.join({str(server.folder)!r}, node)\n"
+    )
+    workers = "backend.actors=2"
+    status, _, err = dsgd_command("run", *SMALL, DOWNLOAD, f"backend={backend}", workers, "--plugin=node.py")
+    assert (status, len(server.requests)) == (0, 2), err
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", study_files())
+def test_no_preset_of_a_study_misses_its_data(archive_server, monkeypatch, name):
+    class Downloading(BaseException):
+        pass
+
+    def stop(name):
+        raise Downloading
+
+    for module in (cifar_files, idx_images):
+        monkeypatch.setattr(module, "fetch_archive", stop)
+    study = find_study(name)
+    for preset, settings in study.presets.items():
+        if "Cifar" in repr(settings) or "Mnist" in repr(settings):
+            with pytest.raises(Downloading):
+                [
+                    run.task.data.load()
+                    for run in study.runs(StudyJob.of(study, preset, None, [DOWNLOAD]).settings).values()
+                ]
+
+
+def test_the_name_of_a_split_is_not_taken_for_data():
+    run = dsgd.Run(task={"name": "hugging_face", "path": "toy/images", "train": "small"})
+    assert run.task.data == HuggingFace("toy/images", train="small")
+
+
+@pytest.mark.parametrize("library", [None, SimpleNamespace(__version__="3.6.0")])
+def test_hugging_face_needs_a_library_that_runs_no_scripts(monkeypatch, library):
+    monkeypatch.setitem(sys.modules, "datasets", library)
+    with pytest.raises(ValueError, match=r"path: .*dsgd\[hub\]"):
+        HuggingFace("toy/images").load()

@@ -4,9 +4,11 @@ import os
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 ROOT = Path(__file__).parents[2]
 SUPPORTED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
@@ -59,3 +61,8 @@ def test_thorough_runs_every_kind_and_lists_the_failed_ones(make, failing):
     assert re.findall(r"^ran (.*)", ended.stdout, re.MULTILINE) == KINDS
     verdict = f"thorough {'FAILED' if failing else 'passed'}: {' '.join(failing or KINDS)}"
     assert (bool(ended.returncode), ended.stdout.splitlines()[-1]) == (bool(failing), verdict)
+
+
+def test_pip_admits_only_the_supported_pythons():
+    admitted = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["requires-python"])
+    assert [*admitted.filter(f"3.{minor}" for minor in range(30))] == SUPPORTED

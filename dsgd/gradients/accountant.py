@@ -28,7 +28,7 @@ def _opacus() -> tuple[Any, list[float]]:
         from opacus.accountants import RDPAccountant
         from opacus.accountants.analysis import rdp
     except ImportError as error:
-        remedy = 'expected Opacus, which computes epsilon: pip install "dsgd[privacy]"'
+        remedy = "expected Opacus, which computes epsilon: pip install opacus"
         raise KnobError("gradient", f"got a private method without its accountant ({error}); {remedy}") from None
     finally:
         logging.root.removeHandler(handler)

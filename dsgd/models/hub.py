@@ -29,7 +29,7 @@ def weights_file(weights: str) -> Path:
     try:
         from huggingface_hub import hf_hub_download, try_to_load_from_cache
     except ImportError:
-        wanted = 'a safetensors file, or the package huggingface_hub to download it: pip install "dsgd[hub]"'
+        wanted = "a safetensors file, or the package huggingface_hub to download it: pip install huggingface_hub"
         raise KnobError("weights", f"got {weights}, a name on Hugging Face; expected {wanted}") from None
 
     # The cache comes first, so that no run waits for the network, and a sweep keeps one version of the weights.

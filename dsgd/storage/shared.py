@@ -69,7 +69,7 @@ class Storage:
             # Other processes write here too, so no listing may be cached.
             self._fs, self._root = url_to_fs(address, skip_instance_cache=True, use_listings_cache=False, **options)
         except Exception as error:
-            remedy = '; pip install "dsgd[s3]" on every node' * (isinstance(error, ImportError) and "s3" in address[:3])
+            remedy = "; pip install s3fs on every node" * (isinstance(error, ImportError) and "s3" in address[:3])
             raise StorageError(f"{address} cannot be opened ({_reason(error)}){remedy}") from None
 
     def check_access(self) -> None:

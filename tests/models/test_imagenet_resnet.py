@@ -130,7 +130,7 @@ def test_a_failed_download_names_its_reason(seeds, hub, dsgd_command):
 
 def test_a_name_without_the_package_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "huggingface_hub", None)
-    with pytest.raises(KnobError, match=r"dsgd\[hub\]"):
+    with pytest.raises(KnobError, match="pip install huggingface_hub"):
         ImagenetResNet(NAME).build(IMAGES, 10)
 
 

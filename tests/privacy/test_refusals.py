@@ -196,4 +196,4 @@ def test_impossible_parameters(parameters):
 
 def test_a_missing_accountant_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "opacus.accountants", None)
-    assert_refused(DpSgd(), {}, "gradient", r"dsgd\[privacy\]")
+    assert_refused(DpSgd(), {}, "gradient", "pip install opacus")

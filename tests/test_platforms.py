@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import runpy
 import subprocess
 import sys
 from pathlib import Path
@@ -48,6 +49,12 @@ def test_the_command_and_the_library_work_on_an_imitated_laptop(words, tmp_path)
 def test_an_imitated_mac_trains_a_sweep(tmp_path):
     status, _, err = ended("run", *SMALL, "seed=0,1", cwd=tmp_path, prepare=imitate_mac)
     assert status == 0, err
+
+
+def test_python_m_dsgd_runs_the_command(monkeypatch):
+    monkeypatch.setattr("dsgd.cli.script", lambda: sys.exit("the command"))
+    with pytest.raises(SystemExit, match="the command"):
+        runpy.run_module("dsgd", run_name="__main__")
 
 
 def test_what_needs_posix_names_wsl2_on_imitated_windows_alone(monkeypatch):

@@ -16,7 +16,7 @@ RUN apt-get update \
 FROM python AS requirements
 COPY pyproject.toml constraints.txt /src/
 RUN python3 -c "import tomllib; p = tomllib.load(open('/src/pyproject.toml', 'rb'))['project']; \
-    print(*p['dependencies'], *(line for extra in ('fast', 'cluster', 's3', 'privacy') for line in p['optional-dependencies'][extra]), sep='\n')" \
+    print(*p['dependencies'], *(line for extra in ('fast', 'cluster', 's3', 'privacy', 'hub') for line in p['optional-dependencies'][extra]), sep='\n')" \
     > /src/requirements.txt
 
 FROM python AS wheel

@@ -93,6 +93,11 @@ def test_both_images_can_compile_torchs_kernels():
     assert {"g++", "python3-dev"} <= set(graphics.split())
 
 
+def test_an_image_has_the_extras_that_the_studies_need():
+    extras = re.findall(r"\w+", re.search(r"for extra in \((.*?)\)", DOCKERFILES[0].read_text())[1])
+    assert {"hub", "privacy"} <= set(extras) <= project["project"]["optional-dependencies"].keys()
+
+
 def test_both_images_are_one_but_for_their_base():
     processors, graphics = (path.read_text().partition("\n# What pip is to install")[2] for path in DOCKERFILES)
     assert processors == graphics != ""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import os
 import re
+import shutil
+import subprocess
 import sys
 from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib import import_module
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 
 DEVICES = ("auto", "cpu", "cuda")
 DRIVER = Path("/proc/driver/nvidia/version")
+WSL_PROGRAMS = "/usr/lib/wsl/lib"  # not on the PATH of every shell
 
 
 def load_torch() -> None:
@@ -122,9 +125,22 @@ def holds_much_gpu_memory(device: str) -> bool:
 
 
 def driver() -> str | None:
-    """Return the version of NVIDIA's driver; None if Linux names none."""
-    found = re.search(r"\b\d{3,}\.\d[\d.]*", "".join(lines_of(DRIVER)[:1]))
+    """Return the version of NVIDIA's driver; None if there is none."""
+    found = re.search(r"\b\d{3,}\.\d[\d.]*", "".join(lines_of(DRIVER)[:1]) or _ask_nvidia_smi())
     return found[0] if found else None
+
+
+def _ask_nvidia_smi() -> str:
+    """Return the driver's version as nvidia-smi prints it, or nothing. Windows and WSL2 lack the file `DRIVER`."""
+    program = shutil.which("nvidia-smi") or shutil.which("nvidia-smi", path=WSL_PROGRAMS)
+    # Windows also searches the working folder, which may hold somebody else's files.
+    if not program or not os.path.isabs(program):
+        return ""
+    command = [program, "--query-gpu=driver_version", "--format=csv,noheader"]
+    try:
+        return subprocess.run(command, capture_output=True, check=True, timeout=5).stdout.decode(errors="replace")
+    except (OSError, subprocess.SubprocessError):  # a cluster's login node has the program, but no GPU
+        return ""
 
 
 def cuda_versions() -> str:
@@ -142,6 +158,6 @@ def unused_gpu() -> str | None:
     """Return a warning if the machine has NVIDIA's driver, and torch sees no GPU although none is hidden."""
     import torch
 
-    if not driver() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1") or torch.cuda.is_available():
+    if os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1") or torch.cuda.is_available() or not driver():
         return None
     return f"torch sees no GPU ({cuda_versions()}), so auto means the CPU; install a torch for this driver's CUDA"

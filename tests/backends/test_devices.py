@@ -12,6 +12,7 @@ from dsgd.backends import LocalBackend, ProcessesBackend, RayBackend, devices, p
 from dsgd.backends.worker import device_of
 from dsgd.cli.train.run import on_all_gpus
 from dsgd.config import load
+from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
 from dsgd.gossip.distributed import nccl
 from dsgd.study.sweeps import trainer as runs
 
@@ -121,6 +122,38 @@ def test_the_doctor_and_a_run_name_a_gpu_that_stays_unused(machine, dsgd_command
     found = json.loads(dsgd_command("doctor", "--json")[1])
     assert (found["a_run_takes"], found["gpus"]["cuda:2"]) == ("2 GPUs, a process each", "card 9, 80 GB")
     assert "no code for the card 6" in found["warnings"][-1]
+
+
+@pytest.mark.parametrize(
+    ("place", "script", "version"),
+    [
+        ("PATH", "echo 560.94; echo 560.94", "560.94"),
+        ("WSL2", "echo 560.94", "560.94"),
+        ("PATH", "echo NVML library version: 560.94; exit 18", None),
+        ("working folder", "echo 560.94", None),
+    ],
+)
+def test_without_the_drivers_file_nvidia_smi_reveals_an_unused_gpu(
+    machine, monkeypatch, tmp_path, place, script, version
+):
+    machine()
+    devices.DRIVER.unlink()
+    (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", {"PATH": str(tmp_path), "working folder": "."}.get(place, ""))
+    monkeypatch.setattr(devices, "WSL_PROGRAMS", str(tmp_path) if place == "WSL2" else "")
+    assert (devices.driver(), bool(devices.unused_gpu())) == (version, bool(version))
+
+
+@pytest.mark.parametrize(
+    ("major", "chosen", "gains"), [(7, None, False), (7, True, True), (8, None, True), (8, False, False)]
+)
+def test_channels_last_is_the_default_from_compute_capability_8(machine, major, chosen, gains):
+    machine(9, major)
+    module = torch.nn.Conv2d(1, 1, 3)
+    module.channels_last = chosen
+    assert gains_by_channels_last(module, SimpleNamespace(is_cuda=True, device=1)) == gains
 
 
 @pytest.mark.skipif(not os.path.exists("/proc/net"), reason="needs Linux")

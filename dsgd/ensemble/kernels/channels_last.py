@@ -35,7 +35,8 @@ Method = tuple["nn.Module", str, Callable[..., Any]]  # a layer, and the name an
 def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
     """True if channels last is faster for replicas of this type and device, or if the module says so itself.
 
-    oneDNN has no float64, and a GPU's group norms would transpose again.
+    oneDNN has no float64, and a GPU's group norms would transpose again. Before compute capability 8, as on a T4 or
+    a V100, only float16 gains, and float32 is slower (torch's issue 44943).
     """
     import torch
 
@@ -48,8 +49,10 @@ def gains_by_channels_last(module: nn.Module, like: Tensor) -> bool:
     averages = (layer for layer in layers if isinstance(layer, torch.nn.AvgPool2d))
     if any(pads_average(layer.kernel_size, layer.stride, layer.padding) for layer in averages):
         return False
+    if chosen is not None:
+        return chosen
     groups = any(type(layer).__name__ in ("GroupNorm", "EvoNorm") for layer in layers)
-    return convolves and not groups if chosen is None else chosen
+    return convolves and not groups and torch.cuda.get_device_capability(like.device)[0] >= 8
 
 
 def is_ordinary(

@@ -16,7 +16,8 @@ class ModuleTraits:
         capturable: A CUDA graph can stand for the module, although it repeats none of its Python. By default that holds
             for a module made of the layers of torch and dsgd.
         channels_last: Convolutions have their channels last in memory, unless the check finds other numbers so. By
-            default they have, except beside group norms on a GPU. In float64 on a CPU they never have.
+            default they have, except on a GPU beside group norms or below compute capability 8. In float64 on a CPU
+            they never have.
         stays_in_evaluation: The names of layers that are in evaluation mode on purpose while the module trains.
         changes_later: The names of buffers, frozen parameters, attributes or whole layers that training changes, but
             not in its first two steps, so that no trial sees it.

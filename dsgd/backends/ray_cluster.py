@@ -39,7 +39,7 @@ ONE_NODE = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}  # Ray then listens on 127
 EARLY = {"RAY_enable_worker_prestart": "1"}  # processes for actors start while this one still waits for the cluster
 # At Ray's niceness of 15, other programs can keep a worker from importing torch before its start times out.
 NORMAL_PRIORITY = {"RAY_worker_niceness": "0"}
-UNUSED = ("start_api_server", "start_monitor", "start_log_monitor")  # methods of Ray's Node
+MONITORS = ("start_monitor", "start_log_monitor")  # methods of Ray's Node
 MODE, TOKEN, TOKEN_PATH = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"
 
 
@@ -117,7 +117,9 @@ def start_cluster(cpus: int, **options: Any) -> None:
     from ray._private.node import Node
 
     _reload_settings()
-    skipped: dict[str, Any] = dict.fromkeys(UNUSED, lambda node, **_: None)
+    # The monitors only cost time. The other two patches protect the user: without their names Ray must not start.
+    monitors = [name for name in MONITORS if hasattr(Node, name)]
+    skipped: dict[str, Any] = dict.fromkeys(["start_api_server", *monitors], lambda node, **_: None)
     # Ray has no settings for these, and has missed ONE_NODE if the program imported it earlier.
     is_open = not ONE_NODE.items() <= os.environ.items() and ray_constants.ENABLE_RAY_CLUSTER
     with patch.multiple(Node, **skipped), patch.object(ray_constants, "ENABLE_RAY_CLUSTER", is_open):

@@ -2,6 +2,7 @@
 
 Since 2.9 torch has two sets of flags for the rounding of float32, and its old getters raise where the sets disagree.
 `Rounding` reads and writes both, so it never makes a mixed state, and restores one that the user has made.
+The old flags are deprecated, so a later torch may have the new set alone.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from dsgd.ensemble.held_flags import FLAGS, Flag
@@ -64,6 +65,25 @@ def _set(key: Key, precision: str) -> None:
     _torch()["_set_fp32_precision_setter"](*key, precision)
 
 
+def _old_flag(name: str, default: Any) -> Any:
+    """Return the value of an old flag, or its default if torch lacks the flag."""
+    getter = _torch().get(f"_get_{name}")
+    return getter() if getter else default
+
+
+def _set_old_flag(name: str, value: object) -> None:
+    """Set an old flag, unless torch lacks what would restore it."""
+    if f"_get_{name}" in _torch() and f"_set_{name}" in _torch():
+        _torch()[f"_set_{name}"](value)
+
+
+def allows_tf32() -> tuple[bool, bool]:
+    """Return whether a GPU may round to TF32 in matrix products, and in convolutions."""
+    if _has_precisions():
+        return _get(PRODUCTS[0]) == "tf32", _get(CUDNN[0]) == "tf32"
+    return _torch()["_get_cublas_allow_tf32"](), _torch()["_get_cudnn_allow_tf32"]()
+
+
 def rounds_products() -> bool:
     """True if torch may round the factors of a float32 matrix product, on a GPU or on a CPU."""
     if _has_precisions():
@@ -88,7 +108,8 @@ class Rounding:
     @classmethod
     def current(cls) -> Rounding:
         """Return the flags of this process."""
-        matmul, cudnn = _torch()["_get_float32_matmul_precision"], _torch()["_get_cudnn_allow_tf32"]
+        matmul = partial(_old_flag, "float32_matmul_precision", "highest")
+        cudnn = partial(_old_flag, "cudnn_allow_tf32", True)
         if not _has_precisions():
             return cls(matmul(), cudnn())
         with FLAGS, ExitStack() as undo:
@@ -135,10 +156,10 @@ class Rounding:
         # An old setter also writes new flags, so these come last.
         written: tuple[Key, ...] = ()
         if self.matmul != now.matmul:
-            _torch()["_set_float32_matmul_precision"](self.matmul)
+            _set_old_flag("float32_matmul_precision", self.matmul)
             written += PRODUCTS
         if self.cudnn != now.cudnn:
-            _torch()["_set_cudnn_allow_tf32"](self.cudnn)
+            _set_old_flag("cudnn_allow_tf32", self.cudnn)
             written += CUDNN
         for key, precision in now.precisions if wanted else ():
             if key in written or precision != wanted[key]:
@@ -151,15 +172,15 @@ class Rounding:
     def full(self, cuda: bool) -> Rounding:
         """Return the flags under which nothing is rounded; cuDNN's change only for `cuda`."""
         full = replace(self._with((*PRODUCTS, *ONEDNN), "ieee"), matmul="highest")
-        return full._with_cudnn(tf32=False) if cuda else full
+        return full.with_cudnn(tf32=False) if cuda else full
 
     def with_tf32(self, cuda: bool) -> Rounding:
         """Return the flags under which a GPU may round to TF32; cuDNN's change only for `cuda`."""
         matmul = "high" if self.matmul == "highest" else self.matmul
         rounded = replace(self._with(PRODUCTS[:1], "tf32"), matmul=matmul)
-        return rounded._with_cudnn(tf32=True) if cuda else rounded
+        return rounded.with_cudnn(tf32=True) if cuda else rounded
 
-    def _with_cudnn(self, tf32: bool) -> Rounding:
+    def with_cudnn(self, tf32: bool) -> Rounding:
         """Leave cuDNN's flags alone if they inherit the wanted value: once written, they no longer follow a parent."""
         if own := dict(self.precisions):
             chains = ((own[key], own["cuda", "all"], own["generic", "all"]) for key in CUDNN)
@@ -200,7 +221,7 @@ def _flags() -> dict[str, Flag[Any]]:
             lambda name: torch.set_default_dtype(getattr(torch, name)),
         ),
         "fused_attention": Flag(torch.backends.mha.get_fastpath_enabled, torch.backends.mha.set_fastpath_enabled),
-        **{name: switch(name) for name in SWITCHES if f"_get_{name}" in _torch()},
+        **{name: switch(name) for name, setter in SWITCHES.items() if {f"_get_{name}", setter} <= _torch().keys()},
     }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dsgd.ensemble.kernels.arithmetic import tensor_float
 from dsgd.gossip import Local
 from dsgd.gossip.mixing import mixed, neighbours
 from dsgd.selftest.findings import Finding, within
@@ -16,15 +17,9 @@ ROWS, COLUMNS = 129, 2**20 + 1  # the first n with a sparse product, and a d at 
 
 def keeps_mean() -> Finding:
     """Take steps of gossip alone under each `precision`, and with the flag that many scripts set."""
-    import torch
-
     drifts = {precision: _drift(precision) for precision in ("full", "tf32", "bf16")}
-    before = torch.get_float32_matmul_precision()
-    torch.set_float32_matmul_precision("high")
-    try:
+    with tensor_float(cuda=False):
         drifts["torch's TF32 flag"] = _drift("full")
-    finally:
-        torch.set_float32_matmul_precision(before)
     return within(LIMIT, f"{STEPS} steps move the mean by", drifts)
 
 

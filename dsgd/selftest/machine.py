@@ -8,6 +8,7 @@ from pathlib import Path
 
 from dsgd.backends.devices import cuda_versions, gpus_of, has_nccl
 from dsgd.ensemble.kernels.compilers import INSTALL, lacking_to_compile
+from dsgd.ensemble.torch_flags import allows_tf32
 from dsgd.selftest.findings import Finding, noted
 from dsgd.storage.files import writable
 from dsgd.storage.locks import can_lock
@@ -61,12 +62,8 @@ def compiler() -> Finding:
 
 def flags() -> Finding:
     """Say which products torch may round to TF32 before a program sets anything."""
-    import torch
-
-    allowed = {
-        "matrix products": torch.backends.cuda.matmul.allow_tf32,
-        "convolutions": torch.backends.cudnn.allow_tf32,
-    }
+    products, convolutions = allows_tf32()
+    allowed = {"matrix products": products, "convolutions": convolutions}
     said = [f"{name} {'may round to TF32' if rounds else 'are in float32'}" for name, rounds in allowed.items()]
     said += [f"{name}={os.environ[name]}" for name in OVERRIDES if name in os.environ]
     return noted(not allowed["matrix products"], ", ".join(said), f"unset {OVERRIDES[0]} for gradients in float32")

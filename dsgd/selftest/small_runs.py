@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.torch_flags import ROUNDING
 from dsgd.gossip import Local
 from dsgd.recording.train_run import train
 from dsgd.training.engine.simulation import Simulation
@@ -66,10 +67,5 @@ def same_bits(one: Leaves, other: Leaves) -> bool:
 @contextmanager
 def unrounded_convolutions() -> Iterator[None]:
     """Keep cuDNN from rounding to TF32, as it does by default: that would hide a wrong result among its errors."""
-    import torch
-
-    before, torch.backends.cudnn.allow_tf32 = torch.backends.cudnn.allow_tf32, False
-    try:
+    with ROUNDING.held(lambda now: now.with_cudnn(tf32=False)):
         yield
-    finally:
-        torch.backends.cudnn.allow_tf32 = before

@@ -148,10 +148,10 @@ def twice_differentiable(module: nn.Module) -> Iterator[None]:
 
     # torch has no switch for checkpoints and weight norm. A reentrant checkpoint hides its parameters from all but
     # `backward()`, and the second derivative of the fused weight norm takes the norm for a constant.
-    changes: list[tuple[Any, str, Any]] = [
-        (torch, "_weight_norm", weight_norm),
-        (sys.modules["torch.nn.utils.weight_norm"], "_weight_norm", weight_norm),
-    ]
+    changes: list[tuple[Any, str, Any]] = []
+    for owner in (torch, sys.modules.get("torch.nn.utils.weight_norm")):
+        if hasattr(owner, "_weight_norm"):
+            changes.append((owner, "_weight_norm", weight_norm))
     if any(isinstance(layer, torch.nn.RNNBase) for layer in module.modules()):
         changes.append((cudnn, "enabled", False))  # without it, torch convolves one example at a time
     with PROCESS_STATE, sdpa_kernel(SDPBackend.MATH), ExitStack() as undo:

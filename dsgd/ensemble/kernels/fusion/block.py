@@ -189,6 +189,7 @@ HANDLERS: dict[Rule, Rule] = {
     **dict.fromkeys(RESHAPES, Block._reshape),
     functional.multi_head_attention_forward: Block._multi_head_attention,
     Tensor.__float__: Block._float,
-    torch._nested_tensor_from_mask_left_aligned: Block._no_nested_tensors,
     Tensor.requires_grad.__get__: Block._requires_grad,  # type: ignore[attr-defined]  # a descriptor, typed as a bool
 }
+if hasattr(torch, "_nested_tensor_from_mask_left_aligned"):
+    HANDLERS[torch._nested_tensor_from_mask_left_aligned] = Block._no_nested_tensors

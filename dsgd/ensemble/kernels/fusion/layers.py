@@ -226,7 +226,8 @@ LAYERS: dict[Rule, Rule] = {
     functional.batch_norm: batch_norm,
     functional.instance_norm: instance_norm,
     functional.group_norm: group_norm,
-    torch._weight_norm: weight_norm,
     functional.linear: linear,
     functional.embedding: embedding,
 }
+if hasattr(torch, "_weight_norm"):
+    LAYERS[torch._weight_norm] = weight_norm

@@ -28,7 +28,7 @@ from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, GpuError, UserError
-from dsgd.introspection.user_frames import TRACE, ShortTraceback, mark_step
+from dsgd.introspection.user_frames import ADVICE, TRACE, ShortTraceback, mark_step
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
@@ -543,6 +543,7 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
         vars(error)[TRACE] = outcome.trace
+        vars(error)[ADVICE] = outcome.advice
         with ShortTraceback():
             raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):

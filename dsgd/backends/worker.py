@@ -35,7 +35,7 @@ from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients.covariance import _recorded
-from dsgd.introspection.user_frames import Trace, trace_of
+from dsgd.introspection.user_frames import Trace, trace_of, version_advice
 from dsgd.metrics import Values
 from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
 from dsgd.storage.shared import MARKER, Storage, StorageError
@@ -113,6 +113,7 @@ class Outcome:
     trace: Trace | None = None  # the user's frames behind a failure
     cause: RuntimeError | None = None  # torch's error behind a failure of the GPU
     twin: str = ""  # the one that has diverged
+    advice: Sequence[str] = ()  # on a torch or Ray that is newer than tested
 
 
 @dataclass(frozen=True)
@@ -348,7 +349,8 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
         cause = torch_error(error) if kind == "gpu_failed" else None
-        sitting.end(Outcome(kind, sentence, result=trained, trace=trace_of(error), cause=cause))
+        advice = version_advice(error)
+        sitting.end(Outcome(kind, sentence, result=trained, trace=trace_of(error), cause=cause, advice=advice))
 
 
 def _numbers_of(result: Result) -> Result:

@@ -26,7 +26,7 @@ from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
 from dsgd.errors import USER_FILES, ConfigError, UnknownKey, UserError, cut, one_line
-from dsgd.introspection.user_frames import is_debugging, trace_of
+from dsgd.introspection.user_frames import is_debugging, trace_of, version_advice
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 from dsgd.training.provenance.plugins import place_of
@@ -113,7 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
                     # An error's own hint knows only one setting, and may contradict the corrected command.
                     lines = [*hints, *map(_without_settings_hint, lines)]
-        output.say(*_user_frames(error), *map(for_command, lines))
+        output.say(*_user_frames(error), *map(for_command, lines), *version_advice(error))
         return status
 
 

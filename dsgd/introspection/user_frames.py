@@ -7,7 +7,9 @@ The error keeps its class, so handlers of dsgd's exceptions still catch it.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterator, Sequence
+from dis import opname
 from linecache import getline
 from traceback import StackSummary, extract_tb, format_exception
 from types import TracebackType
@@ -15,9 +17,11 @@ from typing import Any, NamedTuple
 
 from dsgd.errors import USER_FILES, Diverged, one_line
 from dsgd.introspection.own_code import is_installed
+from dsgd.introspection.versions import TESTED, newer_than_tested
 
 OURS = ("dsgd.", "topologies.")
 TRACE = "user_trace"  # the attribute of an error that holds its `Trace`
+ADVICE = "version_advice"  # the attribute that holds its `version_advice`
 
 
 class Trace(NamedTuple):
@@ -110,15 +114,46 @@ def trace_of(error: BaseException) -> Trace | None:
     return Trace(frames, moment, _layer(entries), "".join(format_exception(error)), marks.get("failed_example", ""))
 
 
+def version_advice(error: BaseException) -> Sequence[str]:
+    """Return a sentence each on a torch or Ray that is newer than tested, if the error is unexpected."""
+    chain = _chain(error)
+    for link in chain:
+        if ADVICE in vars(link):
+            return [*vars(link)[ADVICE]]
+    if not _is_unexpected(chain):
+        return []
+    return newer_than_tested(package for package in TESTED if package in sys.modules)
+
+
+def _is_unexpected(chain: Sequence[BaseException]) -> bool:
+    """Return True if a line of dsgd, other than a `raise`, has failed as it would after a change in a library."""
+    original, entries = chain[-1], _entries(chain)
+    if isinstance(original, ImportError):
+        return str(original.name).partition(".")[0] in TESTED
+    # dsgd wraps the other kinds where it expects them from bad input.
+    kinds = AttributeError if len(chain) > 1 else (AttributeError, KeyError, TypeError, RuntimeError)
+    if not isinstance(original, kinds) or len(entries) < 2:  # a call with wrong arguments has only its caller's frame
+        return False
+    of_user = _shown(entries)
+    for entry in reversed(entries):
+        if entry in of_user:
+            return False
+        if _module_of(entry).startswith(OURS):
+            return opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]] != "RAISE_VARARGS"
+    return False
+
+
 def keep_trace(error: BaseException) -> None:
     """Store an error's origin in the error, since pickle drops its traceback and its cause."""
     vars(error)[TRACE] = trace_of(error)
+    vars(error)[ADVICE] = version_advice(error)
 
 
 class ShortTraceback:
     """A block whose errors from a user's code have only the user's frames, so that a debugger lands in the last one.
 
     If dsgd has wrapped the user's exception, that is the direct cause. Blocks may be nested.
+    Any error gets its `version_advice` as a note.
     """
 
     def __enter__(self) -> None:
@@ -128,12 +163,16 @@ class ShortTraceback:
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, Diverged) and not is_debugging():  # its frames show only where it was noticed
             error.__traceback__ = None
-        if not isinstance(error, Exception) or not (trace := trace_of(error)):
+        if not isinstance(error, Exception):
+            return
+        chain = _chain(error)
+        advice = vars(error)[ADVICE] = version_advice(error)
+        if not (trace := trace_of(error)):
+            _replace_note(chain, "\n".join(advice))
             return
         vars(error)[TRACE] = trace
-        chain = _chain(error)
         shown = _shown(_entries(chain))
-        lines = trace.place_lines()
+        lines = [*trace.place_lines(), *advice]
         if not shown:
             lines = ["In a worker:", *([trace.full_traceback] if is_debugging() else trace.frame_lines()), *lines]
         _replace_note(chain, "\n".join(lines))

@@ -15,6 +15,7 @@ from dsgd.backends.devices import driver, gpus_of, has_nccl, unused_gpu
 from dsgd.cli.output import say
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.compilers import lacking_to_compile
+from dsgd.introspection.versions import installed, newer_than_tested, release_numbers
 from dsgd.storage.files import writable
 from dsgd.storage.host import machine
 from dsgd.training.task import TASKS
@@ -34,7 +35,7 @@ def checkup() -> dict[str, Any]:
         "data": {name: _found(kind) for name, kind in TASKS.items() if _is_complete(kind)},
         "compiler": f"lacks {lack}" if (lack := lacking_to_compile(cuda=bool(devices["cuda"]))) else "found",
         "runs_writable": writable(Path("runs")),
-        "warnings": [*version_warnings(), *warnings],
+        "warnings": [*version_warnings(), *newer_than_tested(), *warnings],
     }
 
 
@@ -47,10 +48,10 @@ def version_warning(package: str) -> str | None:
     version, wanted = installed(package), asked().get(package, package)
     if version is None:
         return f"{package} is not installed: pip install '{wanted}'"
-    if _numbers(version) in map(_numbers, re.findall(r"!=([\d.]+)", wanted)):
+    if release_numbers(version) in map(release_numbers, re.findall(r"!=([\d.]+)", wanted)):
         return f"{package} {version} has a fault that affects dsgd: pip install '{wanted}'"
     lowest = re.search(r">=([\d.]+)", wanted)
-    if lowest is None or _numbers(version) >= _numbers(lowest[1]):
+    if lowest is None or release_numbers(version) >= release_numbers(lowest[1]):
         return None
     return f"{package} {version} is older than dsgd asks for: pip install '{wanted}'"
 
@@ -74,19 +75,6 @@ def asked() -> dict[str, str]:
     except metadata.PackageNotFoundError:
         lines = []
     return {re.split(r"[^\w.-]", line)[0]: line for line in lines if ";" not in line}
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    """Return the numbers of a release: (2, 13, 0) for 2.13.0+cpu."""
-    return tuple(map(int, re.findall(r"\d+", re.split(r"[^\d.]", version)[0])))
-
-
-def installed(package: str) -> str | None:
-    """Return the version of an installed package without importing it."""
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return None
 
 
 def _torch() -> tuple[dict[str, Any], list[str]]:

@@ -11,9 +11,9 @@ from textwrap import fill
 from dsgd._version import __version__
 from dsgd.backends.ray_cluster import check_address
 from dsgd.cli import output
-from dsgd.cli.info.doctor import installed
 from dsgd.cli.plugins import with_code
 from dsgd.errors import ConfigError, bad_value, problems_of
+from dsgd.introspection.versions import installed, newer_than_tested
 from dsgd.selftest.checks import CHECKS, Line, examine
 from dsgd.selftest.user_models import UserCode
 from dsgd.storage.host import machine
@@ -67,6 +67,7 @@ def _block(heading: str, lines: Sequence[Line], code: UserCode | None) -> str:
     """Return versions, verdicts and times as a code block of Markdown."""
     rows = [heading, lines[0].found]  # the first check names the GPUs, the driver and torch
     rows.append(", ".join(f"{name} {installed(name) or 'missing'}" for name in ("torch", "triton", "numpy", "ray")))
+    rows += newer_than_tested()
     if code:
         rows.append(f"settings: {' '.join(code.overrides)}")
     verdicts = [line for line in lines if line.ratio is None]

@@ -26,7 +26,7 @@ from dsgd.diagnosis import INITIAL_LOSS
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError
-from dsgd.introspection.user_frames import trace_of
+from dsgd.introspection.user_frames import trace_of, version_advice
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -277,7 +277,7 @@ class KeptRuns(Execution):
                     raise error
                 # An error holds the tensors of its frames, so only one is kept, and none after a lack of memory.
                 is_first = all(labels.index(label) < labels.index(other) for other in causes)
-                if error and is_first and not is_fatal(error) and trace_of(error):
+                if error and is_first and not is_fatal(error) and (trace_of(error) or version_advice(error)):
                     causes.clear()
                     causes[label] = error
                 done += 1

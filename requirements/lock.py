@@ -26,6 +26,8 @@ LOCK = ROOT / "requirements" / "linux-x86_64-cp311.txt"
 CUDA = re.compile(r"(torch==|nvidia-|cuda-|triton==)")
 # By version: torch-2.13.0+cpu-cp311-cp311-manylinux_2_28_x86_64.whl, as PyTorch's own index has it.
 CPU_TORCH = {"2.13.0": "sha256:6746dbcbeb526eb61330b76b41ff1b4eb848951103a892eeb080dfa2b264667b"}
+# On Apple silicon torch 2.13 lacks oneDNN, on which fused convolutions rely for their speed. 2.16 has it.
+MARKERS = {"torch": 'sys_platform != "darwin"'}
 HEAD = """\
 # Written by requirements/lock.py: {what}, Linux on x86_64, CPython {python}.
 # pip install --no-deps --only-binary :all: --require-hashes --requirement {path}
@@ -65,13 +67,18 @@ def canonical(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
+def with_marker(pin: str) -> str:
+    marker = MARKERS.get(pin.partition("==")[0])
+    return f"{pin.partition(';')[0].strip()} ; {marker}" if marker else pin
+
+
 def complete_constraints(entries: list[str]) -> None:
-    """Give constraints.txt the pins that it lacks."""
+    """Give constraints.txt the pins that it lacks, and their `MARKERS`."""
     path = ROOT / "constraints.txt"
     head, *pins = path.read_text(encoding="utf-8").splitlines()
     known = {canonical(pin.partition("==")[0]) for pin in pins}
     pins += [pin for pin in (entry.partition(" ")[0] for entry in entries) if pin.partition("==")[0] not in known]
-    path.write_text("\n".join([head, *sorted(pins, key=str.casefold)]) + "\n", encoding="utf-8")
+    path.write_text("\n".join([head, *sorted(map(with_marker, pins), key=str.casefold)]) + "\n", encoding="utf-8")
 
 
 def main() -> None:
@@ -85,7 +92,8 @@ def main() -> None:
     write(LOCK.with_stem(f"{LOCK.stem}-torch-cuda"), "torch of the index, with CUDA", cuda)
     at_their_lowest = [entry for entry in lowest() if not CUDA.match(entry)]
     write(LOCK.with_stem(f"{LOCK.stem}-lowest"), "the lowest versions of all but torch", at_their_lowest)
-    complete_constraints([*others, pip])
+    (torch,) = (entry for entry in cuda if entry.startswith("torch=="))
+    complete_constraints([*others, pip, torch])
 
 
 if __name__ == "__main__":

@@ -7,10 +7,13 @@ from pathlib import Path
 
 import pytest
 import yaml
+from packaging.requirements import Requirement
 from packaging.version import Version
 
 import dsgd
+from dsgd.introspection.versions import TESTED
 from requirements import install
+from requirements import lock as locking
 
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
@@ -65,6 +68,22 @@ def test_the_lock_has_all_that_the_project_asks_for_at_the_versions_of_the_const
     assert not cuda() & tested.keys()
 
 
+def test_the_versions_that_messages_call_tested_are_those_of_the_constraints():
+    assert TESTED.items() <= pins(ROOT / "constraints.txt").items()
+
+
+@pytest.mark.parametrize("line", [r"\g<0>", r"\1\n", ""], ids=["unchanged", "without its marker", "deleted"])
+def test_make_lock_pins_torch_everywhere_but_on_macos(monkeypatch, tmp_path, line):
+    constraints = (ROOT / "constraints.txt").read_text("utf-8")
+    torch = re.search(r"^(torch==\S+).*\n", constraints, re.M)
+    marker = Requirement(torch[0].strip()).marker
+    assert [marker.evaluate({"sys_platform": name}) for name in ("linux", "win32", "darwin")] == [True, True, False]
+    (tmp_path / "constraints.txt").write_text(constraints.replace(torch[0], torch.expand(line)))
+    monkeypatch.setattr(locking, "ROOT", tmp_path)
+    locking.complete_constraints([torch[1]])
+    assert (tmp_path / "constraints.txt").read_text() == constraints
+
+
 def test_the_lowest_versions_that_the_project_admits_are_locked_for_make_lowest():
     """But for torch's: its old builds for CPUs are not in the index."""
     extras = PROJECT["optional-dependencies"]
@@ -78,8 +97,6 @@ def test_the_lowest_versions_that_the_project_admits_are_locked_for_make_lowest(
 def core():
     """All that a plain installation brings here, followed from the project's own requirements."""
     from importlib.metadata import PackageNotFoundError, requires
-
-    from packaging.requirements import Requirement
 
     seen = set()
     left = [*PROJECT["dependencies"]]

@@ -82,6 +82,7 @@ def use_the_rest():
     command("report", "runs/λ")
     command("compare", "runs/λ", "runs/whole")
     command("probe", "runs/λ")
+    command("run", *SMALL, "model=cnn", "dtype=float32", "batch_size=16")  # without oneDNN, NNPACK takes this size
     if sys.platform == "darwin":  # more runs than open files
         command("run", *SMALL, f"seed={','.join(map(str, range(300)))}", "--workers", "1")
     command("study", "consensus_distance", "--preset", "smoke")

@@ -62,7 +62,8 @@ def keep_windows_rules_for_files():
 
 
 def imitate_mac():
-    """Hide /proc, /sys and Linux's own functions, and allow 256 open files, until the process ends."""
+    """Hide /proc, /sys, Linux's own functions and oneDNN, and allow 256 open files, until the process ends."""
+    import torch
 
     def check(event, arguments):
         if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys")):
@@ -71,6 +72,7 @@ def imitate_mac():
     for name in NOT_ON_A_MAC.split():
         vars(os).pop(name, None)
     sys.platform = "darwin"
+    torch.backends.mkldnn.enabled = False  # the wheel of torch 2.13 for Apple silicon lacks it
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     sys.addaudithook(check)
 

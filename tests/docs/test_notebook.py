@@ -1,9 +1,11 @@
 """docs/start/notebook.ipynb runs from top to bottom, and prints what it shows."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import nbformat
 import pytest
+from IPython.core.inputtransformer2 import TransformerManager
 from nbclient import NotebookClient
 
 from tests.helpers.documented import NEWCOMER
@@ -51,3 +53,11 @@ def test_it_runs_and_prints_what_it_shows(tmp_path, monkeypatch):
     assert (tmp_path / "graphs.pdf").read_bytes().startswith(b"%PDF")
     for promised, found in zip(printed(kept), printed(again), strict=True):
         assert NEWCOMER.differences(promised, found) == []
+
+
+@pytest.mark.parametrize(("packages", "calls"), [(["dsgd"], []), ([], [("pip", "install --quiet ./dsgd.zip")])])
+def test_its_first_cell_installs_only_a_missing_dsgd_and_pins_nothing(monkeypatch, packages, calls):
+    cell, shell = nbformat.read(PAGE, as_version=4).cells[1], Mock()
+    monkeypatch.setattr("importlib.metadata.distributions", lambda name: filter(name.__eq__, packages))
+    exec(TransformerManager().transform_cell(cell.source), {"get_ipython": lambda: shell})
+    assert [call.args for call in shell.run_line_magic.call_args_list] == calls

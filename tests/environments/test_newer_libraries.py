@@ -11,7 +11,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.backends import ray_cluster, supervisor, worker
+from dsgd.backends import processes, ray_cluster, supervisor, worker
 from dsgd.ensemble.kernels.arithmetic import tensor_float, unrounded_products
 from dsgd.ensemble.kernels.derivatives import twice_differentiable
 from dsgd.ensemble.kernels.fusion import block, layers
@@ -75,6 +75,16 @@ def test_the_advice_leaves_a_worker(newer_torch, monkeypatch):
     with pytest.raises(supervisor.BackendError, match="set_num_threads") as raised:
         supervisor._raise_failure(sitting.end.call_args.args, Mock())
     assert raised.value.__notes__ == [ADVICE]
+
+
+def test_the_advice_leaves_a_process_that_fails_before_it_trains(broken_torch, monkeypatch):
+    monkeypatch.setattr(processes, "os", Mock(_exit=sys.exit))
+    monkeypatch.setattr(processes, "leave_signals_to_parent", Mock())
+    monkeypatch.setattr(processes, "Rank", tensor_float)
+    pipe = Mock(**{"recv_bytes.side_effect": [pickle.dumps(("__enter__", ())), EOFError]})
+    with pytest.raises(SystemExit):
+        processes.answer(pipe)
+    assert version_advice(pickle.loads(*pipe.send_bytes.call_args.args)) == [ADVICE]
 
 
 class Misspelled(nn.Linear):

@@ -170,6 +170,8 @@ def _warn_of_impossible(settings: Settings) -> None:
 def _matrix(topology: Topology) -> bytes | None:
     """The entries of W; None if there is none: no torus has 8 nodes, no digraph Metropolis-Hastings weights."""
     try:
+        if topology.sums == "rows":  # uniform weights on an irregular graph, which the theory does not cover
+            return None
         return topology.matrix().sparse().toarray().round(12).tobytes()
     except ValueError:
         return None

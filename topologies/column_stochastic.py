@@ -21,9 +21,18 @@ MOST_WORK = 2 * 10**8  # products times entries
 
 
 def sums_in(W: csr_array) -> Sums:
-    """Return "columns" if only the columns of W (n, n) sum to 1; else "both", which is then what a check asks of it."""
+    """Return "rows" or "columns" if only those of W (n, n) sum to 1; else "both", which a check then asks of it."""
     rows, columns = (np.abs(W.sum(axis=axis) - 1).max() for axis in (1, 0))
+    if rows <= TOLERANCE and columns > allowed(np.float32):
+        return "rows"
     return "columns" if columns <= TOLERANCE < rows else "both"
+
+
+def with_exact_rows(W: csr_array) -> csr_array:
+    """Do for the rows of W (n, n) what `with_exact_columns` does for the columns."""
+    transposed = csr_array(W.T)
+    exact = with_exact_columns(transposed)
+    return W if exact is transposed else csr_array(exact.T)
 
 
 def with_exact_columns(W: csr_array) -> csr_array:

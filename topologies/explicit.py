@@ -13,7 +13,7 @@ import numpy as np
 from scipy.sparse import csr_array, issparse
 
 from topologies.arguments import InputError, KnobError
-from topologies.column_stochastic import sums_in, with_exact_columns
+from topologies.column_stochastic import sums_in, with_exact_columns, with_exact_rows
 from topologies.custom_graph import CustomGraph, annotated_weights, read_annotations, write_annotations
 from topologies.formats.files import warn
 from topologies.formats.named_edges import NamedEdges
@@ -36,7 +36,7 @@ class Explicit:
     """Use the same given W at every step.
 
     The entries are W[rows[k], columns[k]] = weights[k], all others 0. `Explicit.of` creates it from a networkx graph or
-    an array. Raise ValueError unless W is connected, and doubly stochastic or, for push-sum, column-stochastic.
+    an array. Raise ValueError unless W is connected, and its rows or, for push-sum, its columns sum to 1.
     `annotations` keeps the node names and edge attributes of a networkx graph, as JSON.
 
     >>> import networkx
@@ -85,7 +85,7 @@ class Explicit:
             _warn_of_labels(given)
             matrix: Any = given if issparse(given) else np.asarray(given)
             csr = square(matrix)
-            csr = with_exact_columns(with_exact_sums(csr.astype(np.float64), csr.dtype))
+            csr = with_exact_rows(with_exact_columns(with_exact_sums(csr.astype(np.float64), csr.dtype)))
         entries = csr_array(csr).tocoo()
         if entries.nnz > MOST_ENTRIES:
             raise InputError(

@@ -164,11 +164,12 @@ class Permuted:
         return Sparse(W.sparse()[order][:, order])
 
     def spread_kept(self) -> float:
-        """Return the expected share of any spread that a step keeps, ||W (I - J)||_F^2 / (n - 1)."""
+        """Return the expected share of any spread that a step keeps, ||(I - J) W (I - J)||_F^2 / (n - 1)."""
         if isinstance(self.topology.matrix(), Mean) or self.n == 1:
             return 0.0
         W = self.topology.matrix().sparse()
-        return float(np.sum(W.data**2) - np.mean(W.sum(axis=1) ** 2)) / (self.n - 1)
+        other_sums = W.sum(axis=0 if declared_sums(self.topology) == "rows" else 1)
+        return float(np.sum(W.data**2) - np.mean(other_sums**2)) / (self.n - 1)
 
 
 @dataclass(frozen=True)

@@ -123,6 +123,9 @@ def stationary_consensus(W: AnyMatrix, order: Order = "consensus") -> float:
         return 0.0 if combines_last else 1 - 1 / W.shape[0]
     if slem(W) >= 1:
         return math.inf
+    if sums_in(as_csr(W)) == "rows":
+        wanted = "a doubly stochastic one for this theory, as the weights metropolis_hastings give"
+        raise InputError(f"got a W whose columns do not sum to 1; expected {wanted}")
     dense = _averaging(W)
     n = len(dense)
     Q, centre = dense - 1 / n, np.eye(n) - 1 / n
@@ -160,12 +163,13 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
         n, edges, weights (the rule), spectral_gap, slem, mixing_time, effective_neighbours, gamma and
         stationary_consensus. Values are None if they are infinite, unavailable or too expensive. If only the columns
         of W sum to 1, there are also sums ("columns"); least_mass and most_mass, the extremes of n times the Perron
-        vector; and imbalance, their ratio.
+        vector; and imbalance, their ratio. If only the rows sum to 1, there is sums ("rows"). In both cases
+        effective_neighbours and stationary_consensus are unavailable.
     """
     graph_edges, rule, matrix = _parts(topology, W)
     n, second = matrix.shape[0], _slem(matrix)
-    pushes = not isinstance(matrix, Mean) and sums_in(as_csr(matrix)) == "columns"
-    cheap = not pushes and (n <= DENSE or isinstance(matrix, Mean | Identity))
+    sums = "both" if isinstance(matrix, Mean) else sums_in(as_csr(matrix))
+    cheap = sums == "both" and (n <= DENSE or isinstance(matrix, Mean | Identity))
     return {
         "n": n,
         "edges": graph_edges,
@@ -176,7 +180,8 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
         "effective_neighbours": effective_neighbours(matrix, gamma) if cheap else None,
         "gamma": gamma,
         "stationary_consensus": {order: _finite(matrix, order) if cheap else None for order in ORDERS[:2]},
-        **({"sums": "columns", **mass_facts(matrix)} if pushes else {}),
+        **({} if sums == "both" else {"sums": sums}),
+        **(mass_facts(matrix) if sums == "columns" else {}),
     }
 
 

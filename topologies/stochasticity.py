@@ -51,8 +51,8 @@ def check_mixing_matrix(
     csr = square(W)
     _check_finite(csr)
     tolerance = TOLERANCE if isinstance(W, MixingMatrix) else allowed(W.dtype)
-    # If only the rows or only the columns nearly fit, W is meant for push-sum, or is its transpose.
-    if sums == "both" and _is_near(csr, 0) != _is_near(csr, 1):
+    # If only the columns nearly fit, W is meant for push-sum.
+    if sums == "both" and _is_near(csr, 0) and not _is_near(csr, 1):
         _check_sums(csr, "column", 0, tolerance)
     if sums != "columns":
         _check_sums(csr, "row", 1, tolerance)
@@ -100,6 +100,8 @@ def _check_sums(csr: csr_array, line: str, axis: int, tolerance: float) -> None:
     worst = int(np.argmax(np.abs(sums - 1)))
     if abs(sums[worst] - 1) > tolerance:
         remedy = ": if the weights are rounded, give more digits" if abs(sums[worst] - 1) < NEARLY else ""
+        if line == "row" and not remedy:
+            remedy = ", or for each row alone"
         if line == "column" and not remedy:
             remedy = ", or for push_sum in each column: W[i, j] is the fraction that j sends to i"
             remedy += "; its rows sum to 1, so you may mean its transpose" if _is_near(csr, 1) else ""

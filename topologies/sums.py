@@ -5,9 +5,11 @@ Rows that sum to 1 make each replica a weighted mean of others. Columns that sum
 
 from __future__ import annotations
 
-from topologies.schedules import Periodic, Permuted, PostLocal, Schedule, Static
+from topologies.explicit import Explicit
+from topologies.schedules import Periodic, Permuted, PostLocal, Schedule, Static, gossips, topology_of
 from topologies.stochasticity import Sums, declared_sums
 from topologies.topology import Topology
+from topologies.weights import ALL_WEIGHTS, shard_size, uniform
 
 
 def sums_of(schedule: Schedule | Topology) -> Sums:
@@ -21,3 +23,21 @@ def sums_of(schedule: Schedule | Topology) -> Sums:
     while isinstance(schedule, Periodic | PostLocal):
         schedule = schedule.inner
     return declared_sums(schedule.topology if isinstance(schedule, Static | Permuted) else schedule)
+
+
+def has_row_weights(schedule: Schedule) -> bool:
+    """Return True if a weight rule or a given matrix is only row-stochastic. Other schedules declare their sums."""
+    return isinstance(gossips(schedule, 0)[1], Static | Permuted | Explicit) and sums_of(schedule) == "rows"
+
+
+def row_weights_note(schedule: Schedule) -> str:
+    """Say what it means that a schedule `has_row_weights`. For a user's matrix, point to where a typo would be."""
+    inner = gossips(schedule, 0)[1]
+    topology = topology_of(inner)
+    note = "W is only row-stochastic, so nodes count unequally and gossip moves the averaged model"
+    if topology and ALL_WEIGHTS.get(topology.weights) in (uniform, shard_size):
+        return f"with {topology.weights}, {note}"
+    w = topology.matrix() if topology else inner(0)
+    sums = w.sparse().sum(axis=0)
+    worst = int(abs(sums - 1).argmax())
+    return f"{note}; if it should be doubly stochastic, correct column {worst}, which sums to {sums[worst]:.10g}"

@@ -6,6 +6,7 @@ when needed, once for each process.
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass
 from functools import lru_cache, wraps
 from pathlib import Path
@@ -16,7 +17,7 @@ import numpy as np
 from scipy.sparse import csr_array
 
 from topologies.arguments import KnobError, about, bad_value, check_name, whole_number
-from topologies.column_stochastic import sums_in, with_exact_columns
+from topologies.column_stochastic import sums_in, with_exact_columns, with_exact_rows
 from topologies.connectivity import component_names, components, hearing_pattern
 from topologies.custom_graph import CustomGraph, annotated_weights
 from topologies.formats.files import (
@@ -38,7 +39,7 @@ from topologies.matrices import Identity, Mean, MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
 from topologies.sizes import check_size
 from topologies.stochasticity import Sums, check_mixing_matrix
-from topologies.weights import ALL_WEIGHTS, are_unequal, edge_weights, rule_used, weighted_matrix
+from topologies.weights import ALL_WEIGHTS, are_unequal, edge_weights, rule_used, shard_size, weighted_matrix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -49,6 +50,7 @@ else:
     NetworkxGraph = nx.Graph  # the fields' types are evaluated, and the class takes no subscript
 
 Built = TypeVar("Built")
+SHARD_SIZES = "_shard_sizes"  # an attribute that is no field: the sizes follow from a run's other settings
 
 
 @dataclass(frozen=True)
@@ -128,13 +130,14 @@ class Topology:
     def matrix(self) -> MixingMatrix:
         """Return the mixing matrix W (n, n).
 
-        It is a Mean if all entries are 1/n, an Identity if no replica hears another, else Sparse.
+        It is a Mean if all entries are 1/n, an Identity if no replica hears another, else Sparse. The weights
+        shard_size are always Sparse, and only the topology of a run knows them.
         """
-        return _matrix(self)
+        return _matrix_by_shards(self) if uses_shards(self) else _matrix(self)
 
     @property
     def sums(self) -> Sums:
-        """Return "both" if W is doubly stochastic, and "columns" if its rows do not sum to 1."""
+        """Return "both" if W is doubly stochastic, else "rows" or "columns", whichever sum to 1."""
         return sums_in(w.csr) if isinstance(w := self.matrix(), Sparse) else "both"
 
     def weights_used(self) -> str:
@@ -146,6 +149,33 @@ class Topology:
     def edge_count(self) -> int:
         """Return the number of edges. A directed edge carries models one way only."""
         return self.n * (self.n - 1) // 2 if self.graph == "complete" else self.graph_object().number_of_edges()
+
+
+def uses_shards(topology: object) -> bool:
+    """Return True for a topology with the weights shard_size, unless a plug-in has taken that name."""
+    return isinstance(topology, Topology) and ALL_WEIGHTS.get(topology.weights) is shard_size
+
+
+def with_shard_sizes(topology: Topology, sizes: Callable[[], tuple[int, ...]] | None) -> Topology:
+    """Return an equal topology that calls `sizes` for each node's number of examples when it needs its matrix."""
+    sized = copy(topology)
+    vars(sized)[SHARD_SIZES] = sizes
+    return sized
+
+
+def _matrix_by_shards(topology: Topology) -> MixingMatrix:
+    sizes = vars(topology).get(SHARD_SIZES)
+    if sizes is None:
+        wanted = "another rule, such as uniform, which it equals for equal shards; or read a run's mixing_matrix()"
+        raise KnobError("weights", f"got shard_size without a run's data, which decide the weights; expected {wanted}")
+    return _matrix_by_sizes(topology.graph_object(), sizes())
+
+
+@lru_cache(maxsize=16)
+def _matrix_by_sizes(graph: nx.Graph[int], sizes: tuple[int, ...]) -> MixingMatrix:
+    # Never a Mean, which may count as an all-reduce: bytes and seconds are also computed without the data.
+    matrix = Sparse(shard_size(graph, sizes))
+    return matrix if matrix.messages else Identity(matrix.n)
 
 
 def _check_name(kind: str, name: str, known: Collection[str], formats: Collection[str]) -> None:
@@ -240,7 +270,8 @@ def _weighted(graph: nx.Graph[int], topology: Topology) -> csr_array:
         return weighted_matrix(graph, edges, topology.node_names())
     if rule and rule.__module__.startswith("topologies."):
         return rule(graph)
-    csr = with_exact_columns(_exact(csr_array(rule(graph))) if rule else matrix_from_file(topology.weights))
+    csr = _exact(csr_array(rule(graph))) if rule else matrix_from_file(topology.weights)
+    csr = with_exact_rows(with_exact_columns(csr))
     check_mixing_matrix(csr, graph, allow_disconnected=topology.allow_disconnected, sums=sums_in(csr))
     return csr
 

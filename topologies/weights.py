@@ -36,13 +36,24 @@ def metropolis_hastings(graph: nx.Graph[int]) -> csr_array:
 
 
 def uniform(graph: nx.Graph[int]) -> csr_array:
-    """Give equal weights 1 / (degree + 1) to oneself and all neighbours; for regular graphs only, directed or not."""
-    pattern = hearing_pattern(graph)
-    low, high = _degree_range(pattern)
-    if low != high:
-        advice = "use the weights and the algorithm push_sum" if graph.is_directed() else "use metropolis_hastings"
-        raise InputError(f"got degrees from {low} to {high}; expected equal ones for uniform weights: {advice}")
-    return csr_array((pattern + eye_array(graph.number_of_nodes())) / (high + 1))
+    """Give equal weights 1 / (in-degree + 1) to oneself and all neighbours.
+
+    On an irregular graph W is only row-stochastic, and nodes with more neighbours count more.
+    """
+    return shard_size(graph)
+
+
+def shard_size(graph: nx.Graph[int], sizes: Sequence[int] | None = None) -> csr_array:
+    """Weigh oneself and all neighbours by their numbers of training examples; W is only row-stochastic.
+
+    W[i, j] = m_j / (the sum of m_k over i and its neighbours). A run takes the sizes m from its shards; equal ones give
+    `uniform`. On the complete graph this is the average of FedAvg: McMahan et al. 2017, arXiv 1602.05629.
+    """
+    W = csr_array(hearing_pattern(graph) + eye_array(graph.number_of_nodes()))
+    if sizes is not None:
+        W.data = np.array(sizes, np.float64)[W.indices]
+    W.data = W.data / W.sum(axis=1)[entry_rows(W)]
+    return W
 
 
 def max_degree(graph: nx.Graph[int]) -> csr_array:
@@ -162,7 +173,7 @@ def auto(graph: nx.Graph[int]) -> csr_array:
 
 _WEIGHTS: dict[str, Callable[[nx.Graph[int]], csr_array]] = {
     rule.__name__: rule
-    for rule in (auto, metropolis_hastings, uniform, max_degree, lazy, fdla, fmmc, push_sum, edge_weights)
+    for rule in (auto, metropolis_hastings, uniform, max_degree, lazy, fdla, fmmc, push_sum, edge_weights, shard_size)
 }
 ALL_WEIGHTS = table_of(_WEIGHTS, released="auto metropolis_hastings uniform max_degree lazy fdla fmmc")
 WEIGHTS = ALL_WEIGHTS.maps[0]

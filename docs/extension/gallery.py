@@ -43,7 +43,7 @@ OVERVIEW = (
     "S(P)",
 )
 SOLVED = ("fdla", "fmmc")
-RULES = tuple(rule for rule in ALL_WEIGHTS if rule not in ("auto", "edge_weights", *SOLVED))
+RULES = tuple(rule for rule in ALL_WEIGHTS if rule not in ("auto", "edge_weights", "shard_size", *SOLVED))
 RING = Topology("ring", N)
 COMPARED: dict[str, Schedule] = {
     "static": Static(RING),

@@ -17,6 +17,7 @@ from dsgd.gossip.strategies import Gossip, Once, Partial, Repeated, is_planned
 from topologies import Mean, MixingMatrix, sums_of
 from topologies.eigenvalues import DENSE, is_symmetric, most_negative_eigenvalue
 from topologies.schedules import Schedule, gossips, mixing
+from topologies.sums import has_row_weights
 
 if TYPE_CHECKING:
     from dsgd.ensemble.state import When
@@ -137,7 +138,12 @@ def _check_rows(run: Settings, name: str) -> None:
 def _check_columns(run: Settings, name: str) -> None:
     if sums_of(run.topology) == "rows":
         got = f"got {name} with a W whose columns do not sum to 1, so that gossip moves the mean of the replicas"
-        raise KnobError("algorithm", f"{got}; expected consensus or adapt_then_combine, or another schedule")
+        other = "another schedule"
+        if has_row_weights(run.topology):
+            other = "other weights, such as topology.weights=auto"
+            if name == "push_sum":
+                other += "; for a given matrix, you may mean its transpose"
+        raise KnobError("algorithm", f"{got}; expected consensus or adapt_then_combine, or {other}")
 
 
 def _check_both(run: Settings, name: str) -> None:
@@ -150,6 +156,7 @@ def _check_symmetric(run: Settings, name: str) -> None:
     if schedule.period != 1:
         raise KnobError("algorithm", f"got {name} with a W that changes; expected schedule static, {TRACKING}")
     if not is_symmetric(schedule(0).sparse()):
+        _check_columns(run, name)
         raise KnobError(
             "algorithm", f"got {name} with a W that is not symmetric; expected an undirected graph, {TRACKING}"
         )
@@ -173,6 +180,8 @@ def _check_tree(run: Settings, name: str) -> None:
 def _check_complete(run: Settings, name: str) -> None:
     schedule = gossips(run.topology, 0)[1]
     if schedule.period != 1 or not _is_mean(schedule(0)):
+        if has_row_weights(schedule):
+            _check_columns(run, name)
         wanted = f"the complete graph with {name} (topology=complete), or sparta or diloco, which work with every W"
         raise KnobError("topology", f"got a graph on which replicas receive from only some others; expected {wanted}")
 

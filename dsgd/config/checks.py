@@ -19,6 +19,7 @@ from dsgd.training.validation.fit import check, check_fit, mixing
 from dsgd.training.validation.weightless import check_layout, layout_of, weightless
 from topologies import check_schedule
 from topologies.schedules import topology_of
+from topologies.shards import on_shards
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -87,7 +88,7 @@ def check_machine(run: Run, backend: Backend) -> None:
 
 def _check_graph(schedule: Schedule) -> None:
     try:
-        check_schedule(mixing(schedule))
+        check_schedule(on_shards(mixing(schedule), lambda: (1,) * schedule.n))  # the data have their own check
     except REFUSALS as error:
         raise blame_topology(error, "topology") from None
 

@@ -223,4 +223,6 @@ def _facts(schedule: Any) -> list[Table]:
         if type(schedule).__name__ == "Static"
         else "These values describe the weighted graph, regardless of the schedule."
     )
+    if known.get("sums") == "rows":
+        rows.append(("sums of W that are 1", "rows only: nodes count unequally"))
     return [Table("Network", ("quantity", "value"), rows, said)]

@@ -129,7 +129,7 @@ def run_report(
         notes = [*notes, f"The class counts are not shown: {error}."]
     if data and record.status == "ok":  # only this file names the replicas in quarantine
         roster = replace(roster, counted={**roster.counted, record.steps: data.counted.nonzero()[0].tolist()})
-    found = _network(record, schedule, roster)
+    found = _network(record, schedule, roster, data)
     nodes = _node_figures(record, roster, found, data)
     graphs = [figure for figure in found.figures if figure not in nodes]
     groups = measurements.grouped(
@@ -400,15 +400,19 @@ def _figure(record: Record, quantity: str, columns: Sequence[Column]) -> Figure:
     return measurements.trace(measurements.title(quantity), quantity, curves, x=x)
 
 
-def _network(record: Record, schedule: Schedule | None, roster: Roster) -> Network:
+def _network(record: Record, schedule: Schedule | None, roster: Roster, data: NodeData | None) -> Network:
     """Build the network section, coloured by the replicas' values, with notes on what could not be shown."""
+    from topologies.shards import on_shards, weighs_shards
+
     if schedule is None:
         return Network()
+    if data is None and weighs_shards(schedule):
+        return Network(notes=["The network is not shown: its weights need the shard sizes, which a finished run has."])
     absent = {f"step {step}": nodes for step, nodes in roster.absent.items()}
     marks = Marks(roster.attackers, roster.at_times, absent, roster.names)
     try:
         of_replicas = {quantity: _over_time(record, column, roster) for quantity, column in OF_REPLICAS.items()}
-        return network(schedule, of_replicas, marks)
+        return network(on_shards(schedule, data.sizes if data else None), of_replicas, marks)
     except (ValueError, OSError, ArithmeticError) as error:
         return Network(notes=[f"The network is not shown: {error}."])
 

@@ -31,6 +31,11 @@ class NodeData:
     shards: tuple[np.ndarray, ...]
     class_counts: np.ndarray
 
+    def sizes(self) -> tuple[int, ...]:
+        """Return each node's number of training examples."""
+        sizes = tuple(map(len, self.shards))
+        return sizes * len(self.counted) if len(sizes) == 1 else sizes
+
 
 def write_node_data(folder: Path, nodes: NodeData) -> None:
     """Write the file, completely or not at all."""

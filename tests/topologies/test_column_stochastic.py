@@ -41,7 +41,6 @@ def test_the_sums_are_those_of_the_matrices_that_a_schedule_uses():
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        (P.T, "column 2 sums to 1.33.* the fraction that j sends to i"),
         (P * [1, 1, 0.9], "row . sums to"),
         ([[0, 0.5], [1, 0.5]], r"W\[0, 0\] = 0; expected a positive diagonal"),
         ([[1.1, 0.5], [-0.1, 0.5]], r"W\[1, 0\] = -0.1; expected no negative weight"),

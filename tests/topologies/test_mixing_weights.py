@@ -15,9 +15,7 @@ OPTIMAL = {"fdla", "fmmc"}
 
 
 def accepted(graph, rule):
-    return (rule not in OPTIMAL | {"metropolis_hastings", "max_degree", "lazy"} or not graph.is_directed()) and (
-        rule != "uniform" or is_regular(graph)
-    )
+    return rule not in OPTIMAL | {"metropolis_hastings", "max_degree", "lazy"} or not graph.is_directed()
 
 
 def is_regular(graph):
@@ -25,6 +23,8 @@ def is_regular(graph):
 
 
 def sums_by(graph, rule):
+    if rule in ("uniform", "shard_size") and not is_regular(graph):
+        return "rows"
     pushes = rule == "push_sum" or (rule in ("auto", "edge_weights") and graph.is_directed())
     return "columns" if pushes and not is_regular(graph) else "both"
 
@@ -33,7 +33,7 @@ CASES = [(g, r) for g in ALL_GRAPHS for r in ALL_WEIGHTS if accepted(build_graph
 
 
 def test_most_pairs_are_accepted():
-    assert len(CASES) == 14 * 8 + 3 * 3 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
+    assert len(CASES) == 14 * 10 + 3 * 5  # undirected and directed graphs
 
 
 @pytest.mark.slow
@@ -45,8 +45,8 @@ def test_laws_of_a_mixing_matrix(name, rule):
     hears = nx.to_numpy_array(graph).T
     assert W.dtype == np.float64
     assert W.format == "csr"
-    np.testing.assert_allclose(dense.sum(axis=0), 1, atol=1e-12)
-    assert (np.abs(dense.sum(axis=1) - 1).max() < 1e-12) == (sums_by(graph, rule) == "both")
+    assert (np.abs(dense.sum(axis=0) - 1).max() < 1e-12) == (sums_by(graph, rule) != "rows")
+    assert (np.abs(dense.sum(axis=1) - 1).max() < 1e-12) == (sums_by(graph, rule) != "columns")
     off_diagonal = (dense != 0) & ~np.eye(len(dense), dtype=bool)
     assert not (off_diagonal & (hears == 0)).any()
     if rule not in OPTIMAL:
@@ -110,11 +110,8 @@ def test_undirected_rules_refuse_digraphs(rule):
         ALL_WEIGHTS[rule](build_graph("exponential", 8))
 
 
-def test_uniform_refuses_an_irregular_graph():
-    with pytest.raises(ValueError, match="got degrees from 1 to 4"):
-        ALL_WEIGHTS["uniform"](build_graph("star", 5))
-    with pytest.raises(ValueError, match=r"got degrees from 0 to 1; .*push_sum"):
-        ALL_WEIGHTS["uniform"](nx.DiGraph([(0, 1)]))
+def test_uniform_averages_what_a_node_receives():
+    assert ALL_WEIGHTS["uniform"](nx.DiGraph([(0, 1)])).toarray().tolist() == [[1, 0], [0.5, 0.5]]
 
 
 @pytest.mark.slow
@@ -166,7 +163,7 @@ def test_self_loops_and_parallel_edges_do_not_count():
     assert abs(difference).max() == 0
 
 
-@pytest.mark.parametrize("rule", sorted(set(ALL_WEIGHTS) - {"lazy"}))
+@pytest.mark.parametrize("rule", sorted(set(ALL_WEIGHTS) - {"lazy", "shard_size"}))
 def test_every_other_rule_is_the_mean_on_the_complete_graph(rule):
     np.testing.assert_allclose(ALL_WEIGHTS[rule](build_graph("complete", 6)).toarray(), 1 / 6, atol=1e-6)
     assert Topology("complete", 6, rule).matrix() == Mean(6)

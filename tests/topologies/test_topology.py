@@ -173,7 +173,7 @@ def test_knobs_may_be_a_mapping():
         ("weights", {"graph": "ring", "n": 4, "weights": "fast"}),
         ("weights", {"graph": "ring", "n": 4, "weights": "none.json"}),
         ("weights", {"graph": "ring", "n": 4, "weights": "sums.json"}),
-        ("weights", {"graph": "star", "n": 4, "weights": "uniform"}),
+        ("weights", {"graph": "star", "n": 4, "weights": "shard_size"}),
         ("weights", {"graph": "exponential", "n": 4, "weights": "lazy"}),
         ("weights", {"graph": "ring", "n": 101, "weights": "fdla"}),
     ],

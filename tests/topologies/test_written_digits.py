@@ -70,7 +70,7 @@ def test_sums_within_the_usual_tolerance_keep_their_numbers(tmp_path):
     [
         ("0.33,0.33,0.33\n" * 3, r"sums to 0\.99; .*give more digits"),
         ("0.333333,0.333333,0.333323\n" * 3, r"row 0 sums to 0\.999989"),  # a wrong digit before the last
-        ("0.333333,0.666667\n0.333333,0.666667\n", r"column \d sums to .*column, or for push_sum in each column"),
+        ("0.333333,0.666667\n0.333333,0.666657\n", r"row 1 sums to 0\.99999;"),
         ("0.999,0.001\n0,0.999\n", r"row 1 sums to 0\.999"),  # only without the edge are the sums 1
         ("0,0\n0,0\n", "row 0 sums to 0;"),
     ],

@@ -15,6 +15,7 @@ from topologies.formats.edge_tables import first_line_in_doubt
 from topologies.formats.files import is_file_name
 from topologies.formats.texts import read_text
 from topologies.optimal_weights import MOST_NODES as MOST_SOLVED
+from topologies.sums import row_weights_note
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -52,6 +53,8 @@ def facts(topology: topologies.Topology) -> dict[str, Any]:
         found, names = topologies.facts(topology), topology.node_names()
     except REFUSALS as error:
         raise blame_topology(error, "topology") from None
+    if found.get("sums") == "rows":
+        output.say(row_weights_note(topologies.Static(topology)))
     if is_file_name(topology.graph):
         _tell_doubt(Path(str(topology.graph)))
         found["directed"] = topology.graph_object().is_directed()

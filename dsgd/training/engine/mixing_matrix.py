@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 import numpy as np
@@ -10,12 +11,14 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.errors import InputError, UserError
 from dsgd.gossip.aggregation import is_robust
+from dsgd.storage.node_file import read_node_data
 from dsgd.training.recipe.learning_rates import LearningRateTraits
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.spec import staleness_limit
+from topologies.shards import on_shards, weighs_shards
 
 if TYPE_CHECKING:
     from dsgd.ensemble.ledger import Ledger
@@ -24,7 +27,7 @@ if TYPE_CHECKING:
 WITHOUT_RATE = ("once", "partial", "repeated", "until")  # gossips that do not read the learning rate
 
 
-def mixing_run_in(read_run: Callable[..., Run]) -> Run | None:
+def mixing_run_in(read_run: Callable[..., Run], folder: Path | None) -> Run | None:
     """Return a run that mixes as a folder's did, with the default model and data; None if that needs user code."""
     names = settings_with(Run, "mixing")
     try:
@@ -35,6 +38,11 @@ def mixing_run_in(read_run: Callable[..., Run]) -> Run | None:
         return None
     if declared(LearningRateTraits, run.learning_rate).in_epochs:  # it would count the default data's epochs
         return None
+    if weighs_shards(run.topology):
+        nodes = read_node_data(folder) if folder else None
+        if nodes is None:
+            return None
+        vars(run)["topology"] = on_shards(run.topology, nodes.sizes)  # in place of the default data's
     return run
 
 

@@ -36,6 +36,7 @@ from dsgd.training.settings.guessed_calls import check_keywords
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
+from topologies.shards import weighs_shards
 
 if TYPE_CHECKING:
     import numpy as np
@@ -254,8 +255,8 @@ class Result:
     @cached_property
     def _mixing_run(self) -> Run:
         # The files that a run names may have changed since; the folder has copies.
-        if self.read_run and (self.run is None or self.run.inputs()):
-            return mixing_run_in(self.read_run) or self._known_run()
+        if self.read_run and (self.run is None or self.run.inputs() or weighs_shards(self.run.topology)):
+            return mixing_run_in(self.read_run, self.folder) or self._known_run()
         return self._known_run()
 
     def measure(

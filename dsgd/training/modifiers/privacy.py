@@ -40,6 +40,7 @@ from dsgd.training.settings.choices import FULL
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.twins import gradient_of, is_fair, twin_name
 from dsgd.training.spec import RunSpec, staleness_limit
+from topologies.sums import has_row_weights
 
 # The accountant diagonalises the Laplacian once, or once for each curious node.
 MOST_NODES = {"eavesdropper": 4096, "curious_node": 256}
@@ -60,6 +61,9 @@ def _mechanism(run: RunSpec, settings: Gradient) -> Gradient:
         if run.topology.period != 1 or (linked != linked.T).any():
             why = "the accountant of edge noise knows one undirected graph"
             _refuse(run, "topology", "a directed or time-varying graph", why, "such a graph, or edge_noise_std=0")
+        if has_row_weights(run.topology):
+            why = "edge noise cancels only if all nodes count equally"
+            _refuse(run, "topology.weights", "a W whose columns do not sum to 1", why, "auto, or edge_noise_std=0")
         edges = np.argwhere(np.triu(linked, 1))
     return DecorMechanism(settings, run.n, edges, run.gradient_counts, run.steps)
 

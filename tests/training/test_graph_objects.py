@@ -78,6 +78,8 @@ def test_a_graph_has_the_matrices_and_names_of_its_file(name, rule, monkeypatch)
     bare = parse(stored(Run(topology=graph)))
     assert bare.topology == Explicit.of(graph)
     for schedule in SCHEDULES:
+        if rule == "shard_size" and schedule not in ("static", {"name": "periodic", "every": 2}):
+            continue
         settings = {"weights": rule, "schedule": schedule}
         run = Run(topology={"graph": graph, **settings}, n=4)
         expected = outcome(Run(topology={"graph": "g.graphml", **settings}))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import warnings
+from bisect import bisect
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from inspect import get_annotations
@@ -60,7 +61,7 @@ class Shards:
         return tuple(np.sort(order[: len(y) // n * n].reshape(n, -1)))
 
 
-def _takes_groups(partition: Dirichlet | GroupedDirichlet | ByLabel) -> bool:
+def _takes_groups(partition: Dirichlet | BalancedDirichlet | GroupedDirichlet | ByLabel) -> bool:
     """False for a user's subclass whose `by` is its own, or whose own `shards` expects labels and has no column."""
     subclasses = (kind for kind in type(partition).__mro__[:-1] if kind.__module__ != __name__)
     own = {name for kind in subclasses for name in (*vars(kind), *get_annotations(kind))}
@@ -104,7 +105,7 @@ class Dirichlet:
             self.alpha,
             f"shards of at least min_partition_size={self.min_partition_size} for each of {n} replicas, which "
             f"{ATTEMPTS} draws from {len(y)} training examples did not give: raise alpha, lower min_partition_size, "
-            "or use fewer replicas",
+            "use fewer replicas, or use balanced_dirichlet, whose shards have equal sizes",
         )
 
 
@@ -118,6 +119,64 @@ def _by_dirichlet(alpha: float, y: Labels, n: int, stream: np.random.Generator) 
         cuts = (np.cumsum(shares)[:-1] * len(members)).astype(np.int64)
         owner[members] = open_to_more[np.searchsorted(cuts, np.arange(len(members)), side="right")]
     return by_owner(owner, n)
+
+
+@dataclass(frozen=True)
+class BalancedDirichlet:
+    """Non-IID label skew with equal shard sizes: each replica draws class proportions from a Dirichlet distribution.
+
+    Source: the code of Acar et al. 2021 (FedDyn), arXiv 2111.04263. The replicas take one example at a time, in random
+    turns, and skip the classes that have run out. The remaining len(y) mod n examples are not used.
+
+    - `alpha`: the concentration of each class: a small one gives each replica few classes
+    - `by`: a column, such as domain, whose values take the place of the classes
+    """
+
+    alpha: float = 0.5
+    by: str | int | None = field(default=None, kw_only=True)
+
+    takes_groups = property(_takes_groups)
+
+    def __post_init__(self) -> None:
+        Dirichlet(self.alpha)
+
+    def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
+        """Return n index arrays of len(y) // n examples."""
+        _check_recurring(self, _classes(y))
+        stream = generator(seed, "partition")
+        labels, classes = np.unique(y, return_inverse=True)
+        unused = [stream.permutation(members).tolist() for members in by_owner(classes, len(labels))]
+        available = np.ones(len(labels), bool)
+        logits = _dirichlet_logits(self.alpha, (n, len(labels)), stream)
+        cdfs = [_cdf(row, available) for row in logits]
+
+        # With exponential waiting times, all replicas that are not yet full are equally likely to be next.
+        size = len(y) // n
+        turns = np.argsort(stream.exponential(size=(n, size)).cumsum(axis=1), axis=None, kind="stable") // size
+        shards: list[list[int]] = [[] for _ in range(n)]
+        for replica in turns.tolist():
+            label = bisect(cdfs[replica], stream.random())
+            if not available[label]:
+                cdfs[replica] = _cdf(logits[replica], available)
+                label = bisect(cdfs[replica], stream.random())
+            shards[replica].append(unused[label].pop())
+            available[label] = bool(unused[label])
+        return tuple(np.sort(np.array(shards, np.int64)))
+
+
+def _dirichlet_logits(alpha: float, shape: tuple[int, int], stream: np.random.Generator) -> npt.NDArray[np.float64]:
+    """Draw rows whose softmax has the distribution Dir(alpha), by Gamma(alpha) = Gamma(alpha + 1) U^(1 / alpha).
+
+    At a small alpha the proportions themselves underflow, and those of the available classes could all be zero.
+    """
+    return np.log(stream.gamma(alpha + 1, size=shape)) - stream.exponential(size=shape) / max(alpha, 1e-300)
+
+
+def _cdf(logits: npt.NDArray[np.float64], available: npt.NDArray[np.bool_]) -> npt.NDArray[np.float64]:
+    """Return the cumulative softmax over the available classes. It ends with exactly 1."""
+    logits = np.where(available, logits, -np.inf)
+    sums = np.exp(logits - logits.max()).cumsum()
+    return np.asarray(sums / sums[-1])
 
 
 @dataclass(frozen=True)
@@ -323,7 +382,7 @@ def _classes(y: Labels) -> Labels:
     return y
 
 
-def _check_recurring(partition: Dirichlet | GroupedDirichlet, groups: Labels) -> None:
+def _check_recurring(partition: Dirichlet | BalancedDirichlet | GroupedDirichlet, groups: Labels) -> None:
     """Raise KnobError for a column such as an id or a text, whose values have too few examples to be divided."""
     by = partition.by if partition.takes_groups else None
     if by is not None and (count := len(np.unique(groups))) > len(groups) / 2:
@@ -339,4 +398,5 @@ PARTITIONS: dict[str, type[Partition]] = {
     "by_label": ByLabel,
     "index_lists": IndexLists,
     "by_column": ByColumn,
+    "balanced_dirichlet": BalancedDirichlet,
 }

@@ -5,6 +5,7 @@ import pytest
 
 import dsgd
 from dsgd.data import (
+    BalancedDirichlet,
     ByColumn,
     ByLabel,
     Dirichlet,
@@ -59,7 +60,13 @@ def test_each_value_goes_to_one_replica_whatever_was_made_of_the_data(form, tmp_
 
 
 @pytest.mark.parametrize(
-    "partition", [Dirichlet(0.05, by="site"), GroupedDirichlet(0.05, by="site"), ByLabel(2, by="site")]
+    "partition",
+    [
+        Dirichlet(0.05, by="site"),
+        GroupedDirichlet(0.05, by="site"),
+        BalancedDirichlet(0.05, by="site"),
+        ByLabel(2, by="site"),
+    ],
 )
 def test_a_column_takes_the_place_of_the_classes(partition):
     shares = sites_of(from_torch(items(), items()), partition, 3)

@@ -1,10 +1,10 @@
 import numpy as np
 import pytest
 
-from dsgd.data import PARTITIONS, ByLabel, Digits, Dirichlet, Iid, Shards
+from dsgd.data import PARTITIONS, BalancedDirichlet, ByLabel, Digits, Dirichlet, Iid, Shards
 
 Y = Digits().load().train.y
-SHARDING = [Shards(), Dirichlet(0.5), ByLabel()]
+SHARDING = [Shards(), Dirichlet(0.5), ByLabel(), BalancedDirichlet()]
 
 
 def label_distance(shards):
@@ -23,7 +23,7 @@ def test_shards_are_disjoint_and_cover(partition, n):
     dealt = np.concatenate(shards)
     assert dealt.dtype == np.int64
     assert len(np.unique(dealt)) == len(dealt)
-    left_over = len(Y) % n if isinstance(partition, Shards) else 0
+    left_over = len(Y) % n if isinstance(partition, Shards | BalancedDirichlet) else 0
     assert len(dealt) == len(Y) - left_over
     assert all((np.diff(shard) > 0).all() for shard in shards)
 
@@ -69,13 +69,29 @@ def test_dirichlet_keeps_its_minimum(seed):
 
 @pytest.mark.slow
 def test_dirichlet_gives_up_with_advice():
-    with pytest.raises(ValueError, match="alpha: "):
+    with pytest.raises(ValueError, match=r"alpha: .* balanced_dirichlet"):
         Dirichlet(0.01).shards(Y, 32, 0)
 
 
 def test_tiny_alpha_gives_whole_classes():
     shards = Dirichlet(1e-6, min_partition_size=1).shards(Y, 3, 0)
     assert sum(len(np.unique(Y[shard])) for shard in shards) == 10
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("alpha", [5e-324, 1e-6, 0.05, 1e308])
+@pytest.mark.parametrize("n", [7, 100])
+def test_balanced_dirichlet_fills_equal_shards_at_any_alpha(alpha, n):
+    shards = BalancedDirichlet(alpha).shards(3 * Y - 5, n, 0)
+    assert {len(shard) for shard in shards} == {len(Y) // n}
+    assert len(np.unique(shards)) == len(Y) // n * n
+    assert (label_distance(shards) > 0.5) == (alpha < 1)
+
+
+def test_a_replica_whose_class_runs_out_takes_its_next_class_and_not_all_others():
+    y = np.arange(1000) % 100
+    shards = BalancedDirichlet(1e-9).shards(y, 10, 0)
+    assert np.mean([len(np.unique(y[shard])) for shard in shards]) < 20  # 10 fill a shard; uniform draws give 65
 
 
 @pytest.mark.parametrize("labels", [1, 2, 3])
@@ -87,9 +103,10 @@ def test_by_label_has_few_labels(labels):
 
 
 @pytest.mark.parametrize("alpha", [0, -1, float("nan"), float("inf")])
-def test_impossible_alpha(alpha):
+@pytest.mark.parametrize("kind", [Dirichlet, BalancedDirichlet])
+def test_impossible_alpha(kind, alpha):
     with pytest.raises(ValueError, match="alpha: "):
-        Dirichlet(alpha)
+        kind(alpha)
 
 
 def test_the_table_of_partitions():
@@ -101,4 +118,5 @@ def test_the_table_of_partitions():
         "by_label",
         "index_lists",
         "by_column",
+        "balanced_dirichlet",
     ]

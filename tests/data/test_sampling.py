@@ -5,6 +5,7 @@ import pytest
 
 from dsgd.data import (
     PARTITIONS,
+    BalancedDirichlet,
     ByColumn,
     ByLabel,
     Digits,
@@ -18,7 +19,7 @@ from dsgd.data import (
 from dsgd.data.sampling import reshuffled_passes
 
 Y = Digits().load().train.y
-ALL = [Iid(), Shards(), Dirichlet(0.5), GroupedDirichlet(), ByLabel()]
+ALL = [Iid(), Shards(), Dirichlet(0.5), GroupedDirichlet(), BalancedDirichlet(), ByLabel()]
 
 
 def stream_entry(size, position, seed, *key):

@@ -33,6 +33,7 @@ from dsgd.data.files.table import Table
 from dsgd.data.groups import PartitionTraits
 from dsgd.data.partition import (
     PARTITIONS,
+    BalancedDirichlet,
     ByColumn,
     ByLabel,
     Dirichlet,
@@ -76,6 +77,7 @@ __all__ = [
     "Arrays",
     "Augmentation",
     "AugmentationTraits",
+    "BalancedDirichlet",
     "ByColumn",
     "ByLabel",
     "Cifar10",

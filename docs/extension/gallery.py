@@ -22,6 +22,7 @@ from topologies import (
     Periodic,
     Permuted,
     RandomMatching,
+    RandomPull,
     Schedule,
     Static,
     Topology,
@@ -55,6 +56,7 @@ COMPARED: dict[str, Schedule] = {
     "epidemic_oracle": EpidemicOracle(N),
     "epidemic_local": EpidemicLocal(N),
     "od_equidyn": OdEquiDyn(N),
+    "random_pull": RandomPull(N),
 }
 
 

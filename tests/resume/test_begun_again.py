@@ -37,6 +37,7 @@ from topologies import (
     Permuted,
     PostLocal,
     RandomMatching,
+    RandomPull,
     Static,
     Topology,
 )
@@ -55,6 +56,7 @@ OF_EACH_KIND = {
     "epidemic_oracle": EpidemicOracle(4, 2),
     "epidemic_local": EpidemicLocal(4, 2),
     "od_equidyn": OdEquiDyn(4),
+    "random_pull": RandomPull(4, 0.5),
 }
 OPTIMIZERS = (Sgd(), Sgd(momentum=0.9), AdamW(), Lamb())
 

@@ -27,6 +27,7 @@ from topologies import (
     Permuted,
     PostLocal,
     RandomMatching,
+    RandomPull,
     Sparse,
     Static,
     Topology,
@@ -134,7 +135,9 @@ def test_a_run_with_local_steps_has_the_exact_mean_after_a_period_of_rounds(smal
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("schedule", [EpidemicOracle(6, 3), EpidemicLocal(6, 2), OdEquiDyn(6, 0.7)], ids=repr)
+@pytest.mark.parametrize(
+    "schedule", [EpidemicOracle(6, 3), EpidemicLocal(6, 2), OdEquiDyn(6, 0.7), RandomPull(6, 0.2)], ids=repr
+)
 def test_a_run_takes_one_matrix_for_each_round(small, schedule):
     x = gossiped(small, schedule, 1, local_steps=2)
     for turn in range(3):
@@ -173,6 +176,37 @@ def test_the_rates_of_epidemic_local_are_its_means_over_all_graphs(n, s):
     assert kept + moved == pytest.approx((1 - (1 - s / (n - 1)) ** n) / s - 1 / (n - 1), abs=1e-14)
     np.testing.assert_allclose(moves.mean(axis=0), 0, atol=1e-14)
     assert moved > 1e-3
+
+
+def pulls(n, neighbours, replica):
+    """Return all rows of W that a replica of random_pull can have, and their probabilities."""
+    rows, chances = [], []
+    for count in {math.floor(neighbours), math.ceil(neighbours)}:
+        for others in combinations({*range(n)} - {replica}, count):
+            rows.append(np.isin(range(n), (replica, *others)) / (count + 1))
+            chances.append((1 - abs(count - neighbours)) / math.comb(n - 1, count))
+    return np.array(rows), np.array(chances)
+
+
+@pytest.mark.parametrize("neighbours", [0.2, 1.3, 2, 2.5, 3])
+def test_the_rates_of_random_pull_are_its_means_over_all_graphs(neighbours):
+    rows, chances = zip(*(pulls(4, neighbours, replica) for replica in range(4)), strict=True)
+    x, schedule = waves(4), RandomPull(4, neighbours)
+    y, chance = np.array([*product(*rows)]) @ x, np.prod([*product(*chances)], axis=1)
+    moves = ((y.mean(axis=1) - x.mean(axis=0)) ** 2).sum(axis=1)
+    assert chance @ spread(y) / spread(x) == pytest.approx(schedule.spread_kept(), abs=1e-14)
+    assert chance @ moves / spread(x) == pytest.approx(schedule.mean_moves(), abs=1e-14)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("neighbours", [0.2, 1.3, 2])
+def test_random_pull_draws_each_row_with_its_probability(neighbours):
+    w = mixed(RandomPull(4, neighbours), np.eye(4), range(400))
+    for replica in range(4):
+        rows, chances = pulls(4, neighbours, replica)
+        drawn = (w[:, replica, None] == rows).all(axis=2)
+        assert drawn.any(axis=1).all()
+        assert_mean(drawn, chances)
 
 
 @pytest.mark.slow
@@ -216,7 +250,7 @@ def test_od_equidyn_keeps_the_share_of_the_authors(share, kept):
     assert schedule.spread_kept() == pytest.approx(kept, abs=1e-14)
 
 
-@pytest.mark.parametrize("kind", [EpidemicOracle, EpidemicLocal, OdEquiDyn])
+@pytest.mark.parametrize("kind", [EpidemicOracle, EpidemicLocal, OdEquiDyn, RandomPull])
 def test_draws_differ_by_seed_and_step_and_one_replica_hears_nobody(kind):
     assert len({kind(100, seed=seed)(step).toarray().tobytes() for seed in (0, 1) for step in (0, 1)}) == 4
     assert kind(1)(0) == Identity(1)

@@ -24,6 +24,7 @@ from topologies import (
     Permuted,
     PostLocal,
     RandomMatching,
+    RandomPull,
     Static,
     Topology,
     build_graph,
@@ -54,6 +55,7 @@ EXAMPLES = [
     EpidemicOracle(8, 3, seed=3),
     EpidemicLocal(7, 3, seed=3),
     OdEquiDyn(7, 0.8, seed=3),
+    RandomPull(7, 2.5, seed=3),
 ]
 
 
@@ -217,6 +219,10 @@ def test_post_local_checks_its_graph_at_once_although_it_begins_with_local_steps
         (lambda: EpidemicOracle(8, 0), "neighbours: got 0; "),
         (lambda: EpidemicLocal(4), "neighbours: got 4; expected at most 3"),
         (lambda: EpidemicLocal(8, seed="a"), "seed: "),
+        (lambda: RandomPull(8, 0), "neighbours: got 0; "),
+        (lambda: RandomPull(8, float("nan")), "neighbours: "),
+        (lambda: RandomPull(8, 7.5), "neighbours: got 7.5; expected at most 7"),
+        (lambda: RandomPull(2**20, 10), "n: .* edges"),
         (lambda: OdEquiDyn(8, 0), "share: "),
         (lambda: OdEquiDyn(8, float("nan")), "share: "),
     ],

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from topologies.edge_colouring import edge_groups as edge_groups
     from topologies.epidemic import EpidemicLocal as EpidemicLocal
     from topologies.epidemic import EpidemicOracle as EpidemicOracle
+    from topologies.epidemic import RandomPull as RandomPull
     from topologies.equidyn import OdEquiDyn as OdEquiDyn
     from topologies.explicit import Explicit as Explicit
     from topologies.formats.files import graph_from_file as graph_from_file
@@ -82,7 +83,7 @@ _MODULES = {
     "clock": ("Clock", "Speeds", "Stage", "seconds_a_step", "transfer_of"),
     "column_stochastic": ("perron_vector",),
     "edge_colouring": ("edge_groups",),
-    "epidemic": ("EpidemicLocal", "EpidemicOracle"),
+    "epidemic": ("EpidemicLocal", "EpidemicOracle", "RandomPull"),
     "equidyn": ("OdEquiDyn",),
     "explicit": ("Explicit",),
     "formats.files": ("graph_from_file", "matrix_from_file"),

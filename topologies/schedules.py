@@ -13,7 +13,7 @@ import numpy as np
 
 from topologies.arguments import InputError, bad_value, whole_number
 from topologies.base_k import BaseK
-from topologies.epidemic import EpidemicLocal, EpidemicOracle
+from topologies.epidemic import EpidemicLocal, EpidemicOracle, RandomPull
 from topologies.equidyn import OdEquiDyn
 from topologies.explicit import Explicit
 from topologies.matrices import Dense, Identity, Mean, MixingMatrix, Permutation, Sparse
@@ -236,6 +236,7 @@ _SCHEDULES: dict[str, type] = {
     "epidemic_oracle": EpidemicOracle,
     "epidemic_local": EpidemicLocal,
     "od_equidyn": OdEquiDyn,
+    "random_pull": RandomPull,
 }
 ALL_SCHEDULES = table_of(
     _SCHEDULES, released="static one_peer_exponential random_matching permuted periodic post_local explicit"

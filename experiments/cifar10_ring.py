@@ -65,6 +65,7 @@ class Settings:
     warmup_epochs: int = 5
     lrs: tuple[float, ...] = (0.2, 0.4, 0.8, 1.6)
     widen: int = 2  # the most rates that tuning adds for a method
+    equal_sizes: bool = True  # as in the authors' code; false reuses the runs of dsgd 0.5 and earlier
 
     def __post_init__(self) -> None:
         check_lists(alphas=self.alphas, lrs=self.lrs)
@@ -72,7 +73,7 @@ class Settings:
     @property
     def published(self) -> bool:
         """True if the published numbers are those of this task and training."""
-        decisive = ("data", "examples", "model", "n", "batch_size", "epochs", "warmup_epochs")
+        decisive = ("data", "examples", "model", "n", "batch_size", "epochs", "warmup_epochs", "equal_sizes")
         return all(getattr(self, name) == getattr(Settings(), name) for name in decisive)
 
 
@@ -127,7 +128,7 @@ def _choice(settings: Settings, found: Results, method: str, alpha: float) -> Ch
 def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: float, seed: int) -> Run:
     epoch = settings.examples / (settings.n * settings.batch_size)
     return Run(
-        task=Task(data, GroupedDirichlet(alpha)),
+        task=Task(data, GroupedDirichlet(alpha, equal_sizes=settings.equal_sizes)),
         model=settings.model,
         topology="ring",
         n=settings.n,

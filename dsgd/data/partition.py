@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.declarations import LATER_FIELD
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value, check_least
 from topologies.formats.texts import read_json
@@ -181,18 +182,21 @@ def _cdf(logits: npt.NDArray[np.float64], available: npt.NDArray[np.bool_]) -> n
 
 @dataclass(frozen=True)
 class GroupedDirichlet:
-    """Non-IID as in the code of Lin et al. 2021, arXiv 2102.04761: Dirichlet shards within groups of replicas.
+    """Non-IID label skew: Dirichlet shards within groups of replicas.
 
     Each group gets a random part of the examples. Its draw is repeated until every replica has half the average share.
+    With `equal_sizes` it is the partition in the code of Lin et al. 2021, arXiv 2102.04761.
 
     - `alpha`: the concentration: a small one gives each replica few classes
     - `group`: the replicas of a group; the last one has the rest
     - `by`: a column, such as domain, whose values take the place of the classes
+    - `equal_sizes`: concatenate the shards, each ordered by class, and cut them into n pieces of len(y) // n examples
     """
 
     alpha: float = 0.5
     group: int = 10
     by: str | int | None = field(default=None, kw_only=True)
+    equal_sizes: bool = field(default=False, kw_only=True, metadata=LATER_FIELD)
 
     takes_groups = property(_takes_groups)
 
@@ -201,7 +205,7 @@ class GroupedDirichlet:
         check_least(self, group=1)
 
     def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
-        """Return n index arrays that cover all examples. Raise ValueError if no draw gives every replica enough."""
+        """Return n index arrays. Raise ValueError if no draw gives every replica enough."""
         _check_recurring(self, _classes(y))
         order, shards = generator(seed, "partition").permutation(len(y)), list[Indices]()
         for first in range(0, n, self.group):
@@ -215,7 +219,16 @@ class GroupedDirichlet:
                     "alpha", self.alpha, "a larger one: no draw gave each replica half the average shard size"
                 )
             shards += [part[shard] for shard in found]
+        if self.equal_sizes:
+            return _cut_equally(shards, y, generator(seed, "partition", "cut"))
         return tuple(shards)
+
+
+def _cut_equally(shards: Sequence[Indices], y: Labels, stream: np.random.Generator) -> tuple[Indices, ...]:
+    """Concatenate the shards, each ordered by class and at random within a class, and cut them into equal pieces."""
+    n = len(shards)
+    order = np.concatenate([shard[np.lexsort((stream.random(len(shard)), y[shard]))] for shard in shards])
+    return tuple(np.sort(order[: len(y) // n * n].reshape(n, -1)))
 
 
 @dataclass(frozen=True)

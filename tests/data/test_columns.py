@@ -60,17 +60,17 @@ def test_each_value_goes_to_one_replica_whatever_was_made_of_the_data(form, tmp_
 
 
 @pytest.mark.parametrize(
-    "partition",
-    [
-        Dirichlet(0.05, by="site"),
-        GroupedDirichlet(0.05, by="site"),
-        BalancedDirichlet(0.05, by="site"),
-        ByLabel(2, by="site"),
-    ],
+    "partition", [Dirichlet(0.05, by="site"), GroupedDirichlet(0.05, by="site"), ByLabel(2, by="site")]
 )
 def test_a_column_takes_the_place_of_the_classes(partition):
     shares = sites_of(from_torch(items(), items()), partition, 3)
     assert np.mean([np.sort(np.bincount(sites))[-2:].sum() / len(sites) for sites in shares]) > 0.8
+
+
+def test_balanced_dirichlet_splits_a_column_as_it_splits_classes():
+    sites = np.arange(N) % 6
+    shards = sites_of(from_torch(items(), items()), BalancedDirichlet(by="site"), 3)
+    np.testing.assert_array_equal(shards, sites[np.array(BalancedDirichlet().shards(sites, 3, 0))])
 
 
 def test_a_column_is_in_the_key_only_of_runs_that_read_it():

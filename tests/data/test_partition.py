@@ -1,7 +1,7 @@
 import numpy as np
 import pytest
 
-from dsgd.data import PARTITIONS, BalancedDirichlet, ByLabel, Digits, Dirichlet, Iid, Shards
+from dsgd.data import PARTITIONS, BalancedDirichlet, ByLabel, Digits, Dirichlet, GroupedDirichlet, Iid, Shards
 
 Y = Digits().load().train.y
 SHARDING = [Shards(), Dirichlet(0.5), ByLabel(), BalancedDirichlet()]
@@ -92,6 +92,14 @@ def test_a_replica_whose_class_runs_out_takes_its_next_class_and_not_all_others(
     y = np.arange(1000) % 100
     shards = BalancedDirichlet(1e-9).shards(y, 10, 0)
     assert np.mean([len(np.unique(y[shard])) for shard in shards]) < 20  # 10 fill a shard; uniform draws give 65
+
+
+def test_equal_sizes_cuts_the_concatenated_shards_in_the_order_of_their_classes():
+    uncut = GroupedDirichlet().shards(Y, 16, 0)
+    shards = np.array(GroupedDirichlet(equal_sizes=True).shards(Y, 16, 0))
+    labels = np.concatenate([np.sort(Y[shard]) for shard in uncut])
+    np.testing.assert_array_equal(np.sort(Y[shards]), np.sort(labels[: 16 * 89].reshape(16, 89)))
+    assert len(np.unique(shards)) == 16 * 89
 
 
 @pytest.mark.parametrize("labels", [1, 2, 3])

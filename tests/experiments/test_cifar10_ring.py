@@ -17,6 +17,13 @@ STANDARD = STUDY.presets["standard"]
 RUNS = {key["method"]: run for key, run in STUDY.runs(replace(STANDARD, lrs=(0.2,))).items()}
 
 
+def test_only_the_authors_partition_is_compared_with_their_numbers():
+    assert all(run.task.partition.equal_sizes for run in RUNS.values())
+    former = replace(STANDARD, equal_sizes=False)
+    assert not former.published
+    assert not any(run.task.partition.equal_sizes for run in STUDY.runs(former).values())
+
+
 @pytest.mark.parametrize("method", RUNS)
 def test_steps_follow_the_authors_formulas(method):
     """Those of decentralized_sgd.py and decentralized_qg_sgd.py, during the warm-up of 488 steps from 0.1."""

@@ -13,6 +13,7 @@ import networkx as nx
 
 from topologies.arguments import check_name, finite_number, whole_number
 from topologies.named_parts import table_of
+from topologies.networkx_graphs import NETWORKX_GRAPHS
 from topologies.random_graphs import erdos_renyi, random_directed, random_geometric, random_regular, watts_strogatz
 from topologies.sizes import check_edges, check_size, squarest_factors
 
@@ -141,6 +142,7 @@ _GRAPHS: dict[str, Callable[..., nx.Graph[int]]] = {
         barbell,
         directed_ring,
         random_directed,
+        *NETWORKX_GRAPHS,
     )
 }
 ALL_GRAPHS = table_of(

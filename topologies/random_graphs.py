@@ -45,8 +45,7 @@ def _regular(n: int, degree: int, seed: int) -> nx.Graph[int]:
 def erdos_renyi(n: int, *, p: float | None = None, seed: int = 0) -> nx.Graph[int]:
     """Connect each pair of nodes with probability `p`, by default 2 ln(n) / n, twice the connectivity threshold."""
     check_size("erdos_renyi", n)
-    chance = min(1.0, 2 * log(n) / n) if p is None else probability("p", p)
-    chance = chance if chance > 1e-15 else 0.0  # networkx divides by log(1 - p), which rounds to 0 below
+    chance = min(1.0, 2 * log(n) / n) if p is None else edge_probability("p", p)
     edges = chance * n * (n - 1) / 2
     check_edges("erdos_renyi", n, edges, "n or p")
     return connected("erdos_renyi", seed, "raise p", lambda s: nx.fast_gnp_random_graph(n, chance, seed=s), n + edges)
@@ -54,9 +53,7 @@ def erdos_renyi(n: int, *, p: float | None = None, seed: int = 0) -> nx.Graph[in
 
 def watts_strogatz(n: int, *, k: int = 4, p: float = 0.1, seed: int = 0) -> nx.Graph[int]:
     """Connect each node of a ring to its `k` nearest, then rewire each edge with probability `p` (small world)."""
-    if whole_number("k", k, least=2) % 2:
-        raise bad_value("k", k, f"an even number, k/2 neighbours on either side: try {k - 1} or {k + 1}")
-    check_size("watts_strogatz", n, f"more than k = {k}", lambda m: m > k)
+    check_ring_lattice("watts_strogatz", n, k)
     check_edges("watts_strogatz", n, n * k / 2, "n or k")
     chance = probability("p", p)
     return connected(
@@ -66,6 +63,13 @@ def watts_strogatz(n: int, *, k: int = 4, p: float = 0.1, seed: int = 0) -> nx.G
         lambda s: nx.watts_strogatz_graph(n, k, chance, seed=s),
         n + n * k / 2,
     )
+
+
+def check_ring_lattice(name: str, n: int, k: int) -> None:
+    """Raise KnobError unless each node of a ring of n can be connected to its `k` nearest."""
+    if whole_number("k", k, least=2) % 2:
+        raise bad_value("k", k, f"an even number, k/2 neighbours on either side: try {k - 1} or {k + 1}")
+    check_size(name, n, f"more than k = {k}", lambda m: m > k)
 
 
 def random_geometric(n: int, *, radius: float | None = None, seed: int = 0) -> nx.Graph[int]:
@@ -116,6 +120,12 @@ def connected(
             graph.graph["seed"] = tried
             return graph
     raise KnobError("graph", f"got no connected {name} in {draws} draws from seed = {seed}; expected one: {advice}")
+
+
+def edge_probability(what: str, value: float) -> float:
+    """Return a checked probability, or 0 for a tiny one: networkx divides by log(1 - p), which would round to 0."""
+    chance = probability(what, value)
+    return chance if chance > 1e-15 else 0.0
 
 
 def probability(what: str, value: float) -> float:

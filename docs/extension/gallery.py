@@ -19,6 +19,7 @@ from topologies import (
     EpidemicOracle,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permuted,
     RandomMatching,
@@ -57,6 +58,7 @@ COMPARED: dict[str, Schedule] = {
     "epidemic_local": EpidemicLocal(N),
     "od_equidyn": OdEquiDyn(N),
     "random_pull": RandomPull(N),
+    "one_peer_ring": OnePeerRing(N),
 }
 
 

@@ -33,6 +33,7 @@ from topologies import (
     Explicit,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permuted,
     PostLocal,
@@ -57,6 +58,7 @@ OF_EACH_KIND = {
     "epidemic_local": EpidemicLocal(4, 2),
     "od_equidyn": OdEquiDyn(4),
     "random_pull": RandomPull(4, 0.5),
+    "one_peer_ring": OnePeerRing(4),
 }
 OPTIMIZERS = (Sgd(), Sgd(momentum=0.9), AdamW(), Lamb())
 

@@ -23,6 +23,7 @@ from topologies import (
     Mean,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permuted,
     PostLocal,
@@ -254,6 +255,19 @@ def test_od_equidyn_keeps_the_share_of_the_authors(share, kept):
 def test_draws_differ_by_seed_and_step_and_one_replica_hears_nobody(kind):
     assert len({kind(100, seed=seed)(step).toarray().tobytes() for seed in (0, 1) for step in (0, 1)}) == 4
     assert kind(1)(0) == Identity(1)
+
+
+def test_one_peer_ring_alternates_between_the_matchings_of_dsgd_ac():
+    first = np.kron(np.eye(4), np.full((2, 2), 0.5))
+    second = np.roll(first, 1, axis=(0, 1))
+    np.testing.assert_array_equal([OnePeerRing(8)(step).toarray() for step in range(3)], [first, second, first])
+
+
+@pytest.mark.parametrize("n", [2, 4, 6, 16])
+def test_the_rate_of_one_peer_ring_is_that_of_its_two_matrices(n):
+    schedule = OnePeerRing(n)
+    both = schedule(1).toarray() @ schedule(0).toarray()
+    assert schedule.spread_kept() == pytest.approx(np.linalg.norm(both - 1 / n, 2), abs=1e-14)
 
 
 def test_a_period_has_its_rate_and_its_messages():

@@ -19,6 +19,7 @@ from topologies import (
     Mean,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permutation,
     Permuted,
@@ -56,6 +57,7 @@ EXAMPLES = [
     EpidemicLocal(7, 3, seed=3),
     OdEquiDyn(7, 0.8, seed=3),
     RandomPull(7, 2.5, seed=3),
+    *map(OnePeerRing, (1, 2, 6)),
 ]
 
 
@@ -223,6 +225,7 @@ def test_post_local_checks_its_graph_at_once_although_it_begins_with_local_steps
         (lambda: RandomPull(8, float("nan")), "neighbours: "),
         (lambda: RandomPull(8, 7.5), "neighbours: got 7.5; expected at most 7"),
         (lambda: RandomPull(2**20, 10), "n: .* edges"),
+        (lambda: OnePeerRing(7), "n: got 7; .* 6 or 8"),
         (lambda: OdEquiDyn(8, 0), "share: "),
         (lambda: OdEquiDyn(8, float("nan")), "share: "),
     ],

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from topologies.networks import Mobile as Mobile
     from topologies.networks import NetworkProfile as NetworkProfile
     from topologies.networks import Wan as Wan
+    from topologies.one_peer_ring import OnePeerRing as OnePeerRing
     from topologies.partition import blocks as blocks
     from topologies.partition import crossings as crossings
     from topologies.rates import schedule_facts as schedule_facts
@@ -90,6 +91,7 @@ _MODULES = {
     "graphs": ("ALL_GRAPHS", "GRAPHS", "build_graph", "knobs_of"),
     "matrices": ("Dense", "Identity", "Mean", "MixingMatrix", "Permutation", "Sparse", "isolated"),
     "networks": ("NETWORKS", "Custom", "Datacenter", "Lan", "Mobile", "NetworkProfile", "Wan"),
+    "one_peer_ring": ("OnePeerRing",),
     "partition": ("blocks", "crossings"),
     "rates": ("schedule_facts",),
     "schedules": (

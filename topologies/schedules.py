@@ -18,6 +18,7 @@ from topologies.equidyn import OdEquiDyn
 from topologies.explicit import Explicit
 from topologies.matrices import Dense, Identity, Mean, MixingMatrix, Permutation, Sparse
 from topologies.named_parts import table_of
+from topologies.one_peer_ring import OnePeerRing
 from topologies.randomness import generator
 from topologies.sizes import check_size
 from topologies.stochasticity import check_mixing_matrix, declared_sums
@@ -237,6 +238,7 @@ _SCHEDULES: dict[str, type] = {
     "epidemic_local": EpidemicLocal,
     "od_equidyn": OdEquiDyn,
     "random_pull": RandomPull,
+    "one_peer_ring": OnePeerRing,
 }
 ALL_SCHEDULES = table_of(
     _SCHEDULES, released="static one_peer_exponential random_matching permuted periodic post_local explicit"

@@ -25,6 +25,7 @@ from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.stored.evidence import Evidence, Pairs
 from dsgd.recording.stored.opening import OpenRun, keep_rules, rebuild_run
 from dsgd.recording.stored.user_code import OtherExamples, UserCode, split_arguments
+from dsgd.storage import host
 from dsgd.storage.inputs import copy_of, given_names, renamed
 from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.manifest import file_digest
@@ -40,6 +41,9 @@ from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.run import Run, user_files
 from dsgd.training.settings.named_network import network_decides
 from dsgd.training.settings.user_objects import definition_of, object_name
+from topologies import Topology
+from topologies.graphs import ALL_GRAPHS, is_random
+from topologies.schedules import gossips, topology_of
 
 ABSENT = "nothing"
 OWN = " and own parts "  # in a checkpoint, between the versions and the digest of the user's files
@@ -59,7 +63,7 @@ class Kind(Enum):
     COMPONENT = "the code of another custom component except a metric, or a variable that it reads"
     ALGORITHM = "the same, or its file, for a registered algorithm with default parameters"
     PLUGIN = "any code in a Python file that you name, or in its imports"
-    SOURCE = "any code in a program's files, since the checkpoint"
+    SOURCE = "any code in a program's files, since the checkpoint, or of the networkx that drew a random graph"
     SCRIPT = "unrelated code in a program's files, since the start"
     INPUT_FILE = "a graph, matrix, weights or network file, unless the run reads the folder's copy"
     DATA = "the training or test examples of a finished run"
@@ -399,6 +403,18 @@ def _name_examples(run: Run) -> str:
     return f"the examples of {', '.join(files_of(run.task.data)) or task.get('name')}"
 
 
+def _networkx(opened: OpenRun) -> Differences:
+    """Compare the version of networkx if the run continues on a random graph, of which it stores only the seed."""
+    if opened.evidence.checkpoint is None:
+        return
+    topology = topology_of(gossips(opened.run.topology, 0)[1])
+    name = str(topology.graph) if isinstance(topology, Topology) else ""
+    recorded = opened.evidence.version_of("networkx")
+    if name in ALL_GRAPHS and is_random(name) and recorded not in ("", host.versions()["networkx"]):
+        advice = "the installed version may draw another graph from the same seed"
+        yield Difference(Kind.VERSION, f"networkx {recorded}", f"drew the graph {name}", advice=advice)
+
+
 def _checkpoint(opened: OpenRun) -> Differences:
     """Compare the digests in the checkpoint, or the key of a sweep's run. They cannot name a cause."""
     checkpoint, run = opened.evidence.checkpoint, opened.run
@@ -505,6 +521,7 @@ COMPARISONS: dict[Callable[[OpenRun], Differences], set[Kind]] = {  # in their o
     _any_data: {Kind.ANY_DATA},
     _nodes: {Kind.NODES},
     _checkpoint: {Kind.DIGEST, Kind.SOURCE, Kind.VERSION},
+    _networkx: {Kind.VERSION},
     _trial: {Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS},
     _faults: {Kind.FAULT, Kind.SHARDS},
 }

@@ -80,8 +80,12 @@ class Evidence:
         for event in reversed(self.events):
             if STARTED_AGAIN_BY in event:
                 return str(event[STARTED_AGAIN_BY])
+        return self.version_of("dsgd")
+
+    def version_of(self, package: str) -> str:
+        """Return the version that a package had when the folder was created; empty if it is unknown."""
         with suppress(KeyError, TypeError):
-            return str(self.environment["versions"]["dsgd"])
+            return str(self.environment["versions"][package] or "")
         return ""
 
     @property

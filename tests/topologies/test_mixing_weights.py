@@ -33,7 +33,7 @@ CASES = [(g, r) for g in ALL_GRAPHS for r in ALL_WEIGHTS if accepted(build_graph
 
 
 def test_most_pairs_are_accepted():
-    assert len(CASES) == 14 * 8 + 3 * 3 + 9  # undirected without uniform, digraphs' auto and push_sum, regular graphs
+    assert len(CASES) == 26 * 8 + 3 * 3 + 11  # undirected without uniform, digraphs' auto and push_sum, regular graphs
 
 
 @pytest.mark.slow

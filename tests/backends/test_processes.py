@@ -26,7 +26,7 @@ from tests.helpers.own_algorithms import Median, Weighed
 from tests.helpers.tasks import in_task
 from tests.helpers.waiting import DEADLINE
 from tests.models.test_any_module import MODULES
-from topologies import BaseK, EpidemicLocal, Static, Topology
+from topologies import BaseK, EpidemicLocal, RandomPull, Static, Topology
 
 
 @pytest.mark.slow
@@ -98,6 +98,7 @@ MORE = {
     },
     "attackers": {"attack": {"name": "noise", "attackers": [0, 1], "deviation": 0.01, "centred": True}},
     "epidemic": {"topology": EpidemicLocal(7, 1), "network": "wan"},
+    "rare pulls": {"topology": RandomPull(7, 0.2), "links": "lossy", "network": "wan"},
     "base_k": {"topology": BaseK(7), "local_steps": 2},
     "a rule": {
         "aggregation": "cs_plus",

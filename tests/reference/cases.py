@@ -53,7 +53,7 @@ choco plain sgd/nesterov partial 1 static/ring reliable none weighted_mean multi
 choco/sign unified_sam lamb repeated 2 static/path reliable none weighted_mean multistep
 relay_sgd imb_sam sgd/decay once 2 static/path reliable none weighted_mean torch/epochs
 ad_psgd dp_sgd sgd/momentum once 1 epidemic_oracle table none weighted_mean multistep
-overlapped_gossip fisher_sam lamb partial 1 epidemic_local lossy none clipped_gossip multistep/from zero
+overlapped_gossip fisher_sam lamb partial 1 random_pull lossy none clipped_gossip multistep/from zero
 push_sum asam/all sgd/decay once 2 static/irregular lossy none weighted_mean torch/epochs
 dsgd vasso sgd once 1 one_peer_exponential reliable none weighted_mean torch/epochs
 consensus random_direction sgd adaptive 2 base_k table/present noise clipped_gossip multistep
@@ -69,6 +69,7 @@ adapt_then_combine sam lamb phases 1 static/complete table/present sign_flip cs_
 slowmo plain torch phases 2 epidemic_local lossy mimic trimmed_mean torch/epochs
 sparta rsgs torch partial 1 epidemic_local participation flipped_labels median cosine
 sparta m_sam sgd partial 2 epidemic_local table flipped_labels krum torch
+consensus plain sgd adaptive 1 one_peer_ring reliable none weighted_mean cosine
 exact_diffusion tram sgd/decay repeated 2 static/ring reliable none weighted_mean constant
 """
 

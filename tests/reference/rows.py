@@ -197,6 +197,8 @@ ROWS = {
         given("epidemic_oracle", neighbours=2, seed=1),
         given("epidemic_local", neighbours=2, seed=1),
         given("od_equidyn", share=0.7, seed=1),
+        given("random_pull", neighbours=1.5, seed=1),
+        given("one_peer_ring"),
     ],
     "links": [
         row("reliable", failures.reliable),

@@ -200,7 +200,7 @@ def test_the_rates_of_random_pull_are_its_means_over_all_graphs(neighbours):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("neighbours", [0.2, 1.3, 2])
+@pytest.mark.parametrize("neighbours", [1.3, *(pytest.param(k, marks=pytest.mark.thorough) for k in (0.2, 2))])
 def test_random_pull_draws_each_row_with_its_probability(neighbours):
     w = mixed(RandomPull(4, neighbours), np.eye(4), range(400))
     for replica in range(4):

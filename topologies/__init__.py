@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from topologies.edge_colouring import edge_groups as edge_groups
     from topologies.epidemic import EpidemicLocal as EpidemicLocal
     from topologies.epidemic import EpidemicOracle as EpidemicOracle
+    from topologies.epidemic import RandomPull as RandomPull
     from topologies.equidyn import OdEquiDyn as OdEquiDyn
     from topologies.explicit import Explicit as Explicit
     from topologies.formats.files import graph_from_file as graph_from_file
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from topologies.networks import Mobile as Mobile
     from topologies.networks import NetworkProfile as NetworkProfile
     from topologies.networks import Wan as Wan
+    from topologies.one_peer_ring import OnePeerRing as OnePeerRing
     from topologies.partition import blocks as blocks
     from topologies.partition import crossings as crossings
     from topologies.rates import schedule_facts as schedule_facts
@@ -82,13 +84,14 @@ _MODULES = {
     "clock": ("Clock", "Speeds", "Stage", "seconds_a_step", "transfer_of"),
     "column_stochastic": ("perron_vector",),
     "edge_colouring": ("edge_groups",),
-    "epidemic": ("EpidemicLocal", "EpidemicOracle"),
+    "epidemic": ("EpidemicLocal", "EpidemicOracle", "RandomPull"),
     "equidyn": ("OdEquiDyn",),
     "explicit": ("Explicit",),
     "formats.files": ("graph_from_file", "matrix_from_file"),
     "graphs": ("ALL_GRAPHS", "GRAPHS", "build_graph", "knobs_of"),
     "matrices": ("Dense", "Identity", "Mean", "MixingMatrix", "Permutation", "Sparse", "isolated"),
     "networks": ("NETWORKS", "Custom", "Datacenter", "Lan", "Mobile", "NetworkProfile", "Wan"),
+    "one_peer_ring": ("OnePeerRing",),
     "partition": ("blocks", "crossings"),
     "rates": ("schedule_facts",),
     "schedules": (

@@ -13,11 +13,12 @@ import numpy as np
 
 from topologies.arguments import InputError, bad_value, whole_number
 from topologies.base_k import BaseK
-from topologies.epidemic import EpidemicLocal, EpidemicOracle
+from topologies.epidemic import EpidemicLocal, EpidemicOracle, RandomPull
 from topologies.equidyn import OdEquiDyn
 from topologies.explicit import Explicit
 from topologies.matrices import Dense, Identity, Mean, MixingMatrix, Permutation, Sparse
 from topologies.named_parts import table_of
+from topologies.one_peer_ring import OnePeerRing
 from topologies.randomness import generator
 from topologies.sizes import check_size
 from topologies.stochasticity import check_mixing_matrix, declared_sums
@@ -237,6 +238,8 @@ _SCHEDULES: dict[str, type] = {
     "epidemic_oracle": EpidemicOracle,
     "epidemic_local": EpidemicLocal,
     "od_equidyn": OdEquiDyn,
+    "random_pull": RandomPull,
+    "one_peer_ring": OnePeerRing,
 }
 ALL_SCHEDULES = table_of(
     _SCHEDULES, released="static one_peer_exponential random_matching permuted periodic post_local explicit"

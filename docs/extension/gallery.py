@@ -19,9 +19,11 @@ from topologies import (
     EpidemicOracle,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permuted,
     RandomMatching,
+    RandomPull,
     Schedule,
     Static,
     Topology,
@@ -55,6 +57,8 @@ COMPARED: dict[str, Schedule] = {
     "epidemic_oracle": EpidemicOracle(N),
     "epidemic_local": EpidemicLocal(N),
     "od_equidyn": OdEquiDyn(N),
+    "random_pull": RandomPull(N),
+    "one_peer_ring": OnePeerRing(N),
 }
 
 

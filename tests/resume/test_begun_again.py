@@ -33,10 +33,12 @@ from topologies import (
     Explicit,
     OdEquiDyn,
     OnePeerExponential,
+    OnePeerRing,
     Periodic,
     Permuted,
     PostLocal,
     RandomMatching,
+    RandomPull,
     Static,
     Topology,
 )
@@ -55,6 +57,8 @@ OF_EACH_KIND = {
     "epidemic_oracle": EpidemicOracle(4, 2),
     "epidemic_local": EpidemicLocal(4, 2),
     "od_equidyn": OdEquiDyn(4),
+    "random_pull": RandomPull(4, 0.5),
+    "one_peer_ring": OnePeerRing(4),
 }
 OPTIMIZERS = (Sgd(), Sgd(momentum=0.9), AdamW(), Lamb())
 

@@ -33,7 +33,7 @@ CASES = [(g, r) for g in ALL_GRAPHS for r in ALL_WEIGHTS if accepted(build_graph
 
 
 def test_most_pairs_are_accepted():
-    assert len(CASES) == 14 * 10 + 3 * 5  # undirected and directed graphs
+    assert len(CASES) == 26 * 10 + 3 * 5  # undirected and directed graphs
 
 
 @pytest.mark.slow

@@ -46,9 +46,9 @@ def put(rows, models):
         vector_to_parameters(row.clone(), model.parameters())
 
 
-def assert_trains_to(run, models):
+def assert_trains_to(run, models, tolerance=1e-10):
     result = dsgd.train(run)
-    torch.testing.assert_close(matrix(map(result.model, range(N))), matrix(models), rtol=0, atol=1e-10)
+    torch.testing.assert_close(matrix(map(result.model, range(N))), matrix(models), rtol=0, atol=tolerance)
 
 
 def test_fedavg():
@@ -74,7 +74,7 @@ def test_dfedsam(words, times):
             put(w, [model])
             optimizer.step()
         put(RING.matrix_power(times) @ matrix(models), models)
-    assert_trains_to(run, models)
+    assert_trains_to(run, models, 1e-12)
 
 
 @pytest.mark.skipif(not hasattr(optim, "Muon"), reason="torch 2.9 brought Muon")

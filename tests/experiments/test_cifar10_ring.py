@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 
+from dsgd.cli.train.old_jobs import old_job
 from dsgd.models import ResNet20
 from dsgd.models.evo_norm import evo_norm_class
 from dsgd.study import Results
@@ -61,3 +62,8 @@ def test_only_the_published_task_is_held_against_the_published_numbers():
     for epochs, claims in ((300, 3), (30, 0)):
         report = STUDY.report(replace(settings, epochs=epochs), found)
         assert sum("as published" in claim.name for claim in report.claims) == claims
+
+
+def test_a_folder_of_an_earlier_release_resumes_with_its_partition(tmp_path):
+    job, _ = old_job(["dsgd", "study", "cifar10_ring", "--preset", "smoke", "--seed", "1"], tmp_path, None)
+    assert job.settings.equal_sizes is False

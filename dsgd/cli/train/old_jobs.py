@@ -19,6 +19,7 @@ from dsgd.study.sweeps.jobs import Job
 NUMBERS = {"workers": 0, "checkpoint-every": 0, "seed": None, "widen": 4, "seeds": 5, "points": 4, "examples": 256}
 TEXTS = ("out", "plugin", "model", "data", "loss", "preset", "search", "maximize", "minimize", "confirm-on", "batches")
 FLAGS = ("sweep", "no-csv", "skip-unsupported", "orders", "borrow-preconditioner", "no-baseline")
+FORMER_DEFAULTS = {"cifar10_ring": ["equal_sizes=false"]}  # of studies that have been corrected since
 
 
 def old_job(words: Sequence[str], folder: Path, request: Request) -> tuple[Job[Any] | None, dict[str, Any]]:
@@ -28,7 +29,8 @@ def old_job(words: Sequence[str], folder: Path, request: Request) -> tuple[Job[A
     execution = {name: options[name] for name in ("workers", "track", "checkpoint_every")}
     if words[1] == "study":
         where, changes = study.split_backend(arguments[1:])
-        job = StudyJob.restore(options | {"study": "".join(arguments[:1]), "words": changes})
+        name = "".join(arguments[:1])
+        job = StudyJob.restore(options | {"study": name, "words": [*FORMER_DEFAULTS.get(name, ()), *changes]})
         return job, with_overrides(execution, where)[0]
 
     file = next((word for word in arguments[:1] if word.endswith((".yaml", ".yml")) and "=" not in word), None)

@@ -326,13 +326,6 @@ def unit_of(config: Mapping[str, Any]) -> str:
     return next((unit for unit in LENGTHS if config.get(unit)), "steps")
 
 
-def local_steps_in(path: Path, config: Mapping[str, Any]) -> Any:
-    """Return the `local_steps` of a folder's run. Those of `local_epochs` stand in the event that began it."""
-    if (given := config.get("local_steps", 1)) is not None:
-        return given
-    return next((one.get("local_steps") for one in read_events(path) if one.get("event") == "started"), None)
-
-
 def planned_steps(config: Mapping[str, Any], events: Sequence[Row]) -> int | None:
     """Return the steps in a configuration. Those of its budget stand in the event that began or extended the run."""
     unit, planning = unit_of(config), (one for one in reversed(events) if one.get("event") in ("started", "extended"))

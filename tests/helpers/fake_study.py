@@ -26,6 +26,7 @@ class FakeRun:
 
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
     pretraining, metrics = Run(n=4).pretraining, ()
+    local_steps, rounds, local_epochs = 1, None, None
     batch_size, gradient, twins = 32, Run(n=4).gradient, ()
     algorithm, scheme, loss = Run(n=4).algorithm, Run(n=4).scheme, Run(n=4).loss
     algorithm_traits = Run(n=4).algorithm_traits

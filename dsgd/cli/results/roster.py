@@ -12,8 +12,8 @@ from dsgd.declarations import declared
 from dsgd.errors import InputError
 from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present_in
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.opening import local_steps_in
 from dsgd.reports.roster import Roster, recorded_roster
-from dsgd.storage.run_folder import local_steps_in
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.parts import plain

@@ -37,8 +37,8 @@ from dsgd.storage.run_folder import (
     CONFIG,
     PARAMETER_NAMES,
     check_format,
-    local_steps_in,
     read_config,
+    read_events,
     read_summary,
     steps_of,
 )
@@ -176,6 +176,13 @@ def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
         settings["network"] = config.get("network")
     with filtered_warnings("ignore"):  # the training has shown them
         return Run(**settings | given)
+
+
+def local_steps_in(path: Path, config: Mapping[str, Any]) -> Any:
+    """Return the `local_steps` of a folder's run. Those of `local_epochs` stand in the event that began it."""
+    if (given := config.get("local_steps", 1)) is not None:
+        return given
+    return next((one.get("local_steps") for one in read_events(path) if one.get("event") == "started"), None)
 
 
 def _absent_task(path: Path) -> Task:

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
-from dsgd.training.recipe.torch_scheduler import TorchScheduler, is_per_round
+from dsgd.training.recipe.torch_scheduler import TorchScheduler
 from topologies.arguments import about
 
 MILESTONES = (0.4, 0.8)
@@ -53,15 +53,6 @@ def fitted(schedule: LearningRate, steps: int, steps_for: Callable[[float], int]
         if check := declared(LearningRateTraits, schedule).check:
             check(steps)
     return schedule
-
-
-def with_round_ends(schedule: LearningRate, local_steps: int, steps: int) -> LearningRate:
-    """Give a scheduler that steps per round the steps that end a round. Return any other schedule as it is."""
-    scheduler = without_warmup(schedule)
-    if not is_per_round(scheduler):
-        return schedule
-    in_steps = scheduler.in_steps(lambda rounds: int(rounds) * local_steps, steps)
-    return replace(schedule, schedule=in_steps) if isinstance(schedule, Warmup) else in_steps
 
 
 def span_of(schedule: LearningRate, steps: int) -> tuple[float, float]:

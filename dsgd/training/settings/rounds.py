@@ -1,13 +1,15 @@
-"""Lay a run's mixing matrices over its steps: one for each round of local steps."""
+"""Lay a run's mixing matrices and learning rates over its steps: one for each round of local steps."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 
 from dsgd.algorithms import AlgorithmTraits
 from dsgd.gossip.links import Links, Moment, Round, round_of
 from dsgd.gossip.links.one_way import Places
+from dsgd.training.recipe.learning_rates import LearningRate, Warmup, without_warmup
+from dsgd.training.recipe.torch_scheduler import is_per_round
 from topologies import MixingMatrix, Periodic, PostLocal, sums_of
 from topologies.schedules import Schedule
 from topologies.stochasticity import Sums
@@ -74,6 +76,15 @@ def rounds_of(
     """Return the rounds of a run with these settings, and an algorithm with these traits."""
     all_reduces, pushes = all_reduce or traits.all_reduces, traits.needs.sums == "columns"
     return Rounds(topology, local_steps, traits.streaming.gossips_in_round, all_reduces, pushes, stale)
+
+
+def with_round_ends(schedule: LearningRate, local_steps: int, steps: int) -> LearningRate:
+    """Give a scheduler that steps per round the steps that end a round. Return any other schedule as it is."""
+    scheduler = without_warmup(schedule)
+    if not is_per_round(scheduler):
+        return schedule
+    in_steps = scheduler.in_steps(lambda rounds: int(rounds) * local_steps, steps)
+    return replace(schedule, schedule=in_steps) if isinstance(schedule, Warmup) else in_steps
 
 
 def has_pauses(topology: Schedule) -> bool:

@@ -61,7 +61,7 @@ class Preprocessing:
 
         x = self._read(rows, options)
         scaled = [np.shape(scale.mean) for scale in self.encoding.scales]
-        shapes = {tuple(self.input_shape), *(shape for shape in scaled if shape != (x.shape[1], 1, 1))}
+        shapes = {tuple(self.input_shape), *(shape for shape in scaled if shape != (*x.shape[1:2], 1, 1))}
         if others := shapes - {x.shape[1:]}:
             raise InputError(f"rows: got inputs of shape {x.shape[1:]}; expected {min(others)}")
         for scale in self.encoding.scales:

@@ -76,8 +76,9 @@ def is_source(value: Any) -> bool:
 
 def is_data_mapping(value: Mapping[Any, Any]) -> bool:
     """Return True if a mapping holds data by split or by client, and False for a task's name and parameters."""
-    has_split = not isinstance(value.get("train", ""), str)  # a task's parameter may name one
-    return has_split or ("name" not in value and bool(_client_pairs(value)))
+    if "name" in value and isinstance(value.get("train"), str):  # a task's parameter that names a split
+        return False
+    return "train" in value or ("name" not in value and bool(_client_pairs(value)))
 
 
 def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSource:

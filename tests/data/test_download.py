@@ -254,5 +254,5 @@ def test_the_name_of_a_split_is_not_taken_for_data():
 @pytest.mark.parametrize("library", [None, SimpleNamespace(__version__="3.6.0")])
 def test_hugging_face_needs_a_library_that_runs_no_scripts(monkeypatch, library):
     monkeypatch.setitem(sys.modules, "datasets", library)
-    with pytest.raises(ValueError, match=r"path: .*dsgd\[hub\]"):
+    with pytest.raises(ValueError, match=r"path: .*pip install .datasets"):
         HuggingFace("toy/images").load()

@@ -17,7 +17,7 @@ from dsgd.data.download import REMEDY
 from dsgd.errors import KnobError, UserError, bad_value, one_line
 
 NAME = re.compile(r"(?!buckets/)\w[\w.-]*/\w[\w.-]*")  # a name without an owner may be one of the library's readers
-INSTALL = 'pip install "dsgd[hub]"'
+INSTALL = 'pip install "datasets>=4"'
 _SWITCH = threading.Lock()  # threads share the libraries' offline mode
 
 

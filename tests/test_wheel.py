@@ -118,7 +118,7 @@ def test_sources_of_studies_and_benchmarks_come_along_and_their_results_do_not(w
 def test_the_metadata_say_what_it_is_and_what_it_takes(metadata):
     assert (metadata["Name"], metadata["Version"]) == ("dsgd", dsgd.__version__)
     assert (metadata["License-Expression"], metadata["License-File"]) == ("Apache-2.0", "LICENSE")
-    assert metadata["Requires-Python"] == ">=3.11"
+    assert set(metadata["Requires-Python"].split(",")) == {">=3.11", "<3.15"}
     said = set(metadata.get_all("Classifier", []))
     pythons = {f"Programming Language :: Python :: 3.{minor}" for minor in (11, 12, 13, 14)}
     assert pythons | {"Typing :: Typed"} < said

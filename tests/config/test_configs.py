@@ -223,7 +223,7 @@ topology.graph.k            topology.graph={name: watts_strogatz, k: 3}
 topology.weights            topology.weights=fast
 topology.weights            topology.weights=none.json
 topology.weights            topology={weights: fdla, n: 200}
-topology.weights            topology={graph: star, weights: uniform}
+topology.weights            topology={graph: exponential, weights: max_degree}
 topology.weights            topology={n: 2, weights: sums.json}
 algorithm                   topology={n: 2, weights: columns.json}
 topology.weights            topology={graph: path, n: 3, weights: off.json}
@@ -239,7 +239,7 @@ def problem(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("two.edgelist").write_text("0 1\n2 3\n")
     Path("weights disconnected.edgelist").write_text("0 1\n2 3\n")
-    Path("sums.json").write_text("[[0.5, 0.5], [0.6, 0.4]]")
+    Path("sums.json").write_text("[[0.5, 0.5], [0.6, 0.6]]")
     Path("columns.json").write_text("[[0.5, 0.6], [0.5, 0.4]]")
     Path("off.json").write_text("[[0.5, 0, 0.5], [0, 1, 0], [0.5, 0, 0.5]]")
 

@@ -64,6 +64,7 @@ def test_of_dsgds_own_data_the_first_are_taken():
         "validated",
         "validated_on",
         "resized",
+        "hugging_face",
     }:
         try:
             sources.append(DATASETS[name]())

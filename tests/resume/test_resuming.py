@@ -189,11 +189,8 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     """Twice: the checkpoints that the later version adds are of a run which that version describes otherwise."""
 
     def fewer(run):
-        return {
-            name: value
-            for name, value in described(run).items()
-            if name not in ("pretraining", "loss", "early_stopping", "fusion", "lr_scaling", "max_staleness")
-        }
+        later = "pretraining loss early_stopping fusion lr_scaling max_staleness rounds local_epochs"
+        return {name: value for name, value in described(run).items() if name not in later.split()}
 
     described = Run.describe
     with monkeypatch.context() as older:

@@ -129,7 +129,7 @@ def examples():
                 name = f"{stem}_{number}.py"
                 programs[name] = "" if imports_dsgd else "import dsgd\n"
                 in_program = imports_dsgd or page.suffix == ".ipynb"
-            programs[name] += re.sub(r"(?m)^%.*", "", block) + "\n"
+            programs[name] += re.sub(r"(?m)^( *)%.*", r"\1pass", block) + "\n"
     return programs
 
 

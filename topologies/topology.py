@@ -130,7 +130,7 @@ class Topology:
     def matrix(self) -> MixingMatrix:
         """Return the mixing matrix W (n, n).
 
-        It is a Mean if all entries are 1/n, an Identity if no replica hears another, else Sparse. The weights
+        It is a Mean if all entries are 1/n, an Identity if no replica has neighbours, else Sparse. The weights
         shard_size are always Sparse, and only the topology of a run knows them.
         """
         return _matrix_by_shards(self) if uses_shards(self) else _matrix(self)

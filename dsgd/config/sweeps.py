@@ -113,7 +113,7 @@ def file_name_of(choice: Choice) -> str:
 
 
 def _problems(key: str, values: Sequence[str]) -> Iterator[str]:
-    if key.partition(".")[0] in NOT_SWEPT or key == DOWNLOAD:
+    if key.partition(".")[0] in NOT_SWEPT:
         yield f"{key}: got {len(values)} values; expected one, since it does not change the results"
     if "" in values:
         yield f"{key}: got an empty value next to a comma; remove the comma, or quote it if it is part of a value"

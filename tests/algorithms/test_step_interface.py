@@ -225,7 +225,7 @@ class Sometimes:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("error:seconds. got")  # a budget may end inside a round
+@pytest.mark.filterwarnings("error:seconds", "ignore:seconds. the run ends inside a communication round")
 @pytest.mark.parametrize("settings", [{}, {"local_steps": 3, "links": CHURN}], ids=["plain", "local steps and churn"])
 def test_a_custom_algorithm_takes_the_steps_that_fit_a_budget(settings):
     same = {"algorithm": Sometimes(), "network": "wan", "batch_size": 4, **settings}

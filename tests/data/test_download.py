@@ -133,11 +133,24 @@ def test_a_sweep_has_the_same_default_folder(content, words, plain):
     assert default_folder(TypedSettings(words, "", content), "a") == default_folder(TypedSettings(plain, "", {}), "a")
 
 
-@pytest.mark.parametrize("command", ["run task=cifar10", "run task=digits", "study baseline"])
+@pytest.mark.parametrize(
+    "command", ["run task=cifar10", "run task=digits", "study baseline", "equivalence task=digits"]
+)
 @pytest.mark.parametrize("value", ["maybe", "true,false"])
 def test_other_values_are_refused(dsgd_command, command, value):
     status, _, err = dsgd_command(*command.split(), f"task.download={value}")
     assert (status, "task.download: got" in err) == (2, True)
+
+
+@pytest.mark.slow
+def test_a_custom_task_may_sweep_its_own_parameter_download(dsgd_command, own_parts, tmp_path):
+    source = "import dsgd\ndef load(download: bool = False):\n    return dsgd.data.Digits(40 + download, 10)\n"
+    (tmp_path / "mine.py").write_text(source)
+    status, _, err = dsgd_command(
+        "run", "--data", "mine.py:load", "task.download=true,false", "n=2", "steps=1", "--out", "both"
+    )
+    assert status == 0, err
+    assert len(dsgd.load_runs("both")) == 2
 
 
 @pytest.mark.parametrize("length", ["steps=2", "epochs=1"])

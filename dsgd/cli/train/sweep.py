@@ -27,6 +27,7 @@ from dsgd.config.checks import check_model
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import file_name_of, key_of, label_of
 from dsgd.config.typed_settings import TypedSettings
+from dsgd.data.download import SETTING as DOWNLOAD
 from dsgd.errors import Problem, UnknownKey
 from dsgd.recording.recorded import warn_of_large_files
 from dsgd.storage import host, run_folder
@@ -49,11 +50,16 @@ if TYPE_CHECKING:
 FINISHED = ("ok", "diverged", "unsupported")
 
 
+def _sets_download(typed: TypedSettings) -> bool:
+    """True if the first run sets dsgd's `download`, and not a custom task's parameter of that name."""
+    first, _ = with_overrides(typed.content, typed.sweep.overrides(next(typed.sweep.choices())))
+    return bool(without_downloads(first) != first)
+
+
 def _fixed_settings(typed: TypedSettings) -> dict[str, Any]:
     """Return the settings that are not swept, as they would be typed without `task.download`."""
     words = typed.sweep.fixed()
-    first, _ = with_overrides(typed.content, typed.sweep.overrides(next(typed.sweep.choices())))
-    if without_downloads(first) != first:
+    if _sets_download(typed):
         words = [word for word in words if not key_of(word).endswith(".download")]
     given, _ = with_overrides(typed.content, words)
     settings = without_downloads(given)
@@ -99,6 +105,8 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
     Raises:
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
     """
+    if DOWNLOAD in settings.sweep.swept and _sets_download(settings):
+        raise ConfigError(f"{DOWNLOAD}: got several values; expected one, since it does not change the results")
     points, skipped, problems = list[Point](), list[dict[str, Any]](), dict[Problem, str]()
     cause: BaseException | None = None
     for choice in settings.sweep.choices():

@@ -10,7 +10,6 @@ import gc
 import os
 import socket
 import sys
-import warnings
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
@@ -370,7 +369,6 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     device = device_of(job, me)
     if device.type == "cuda":
         torch.cuda.set_device(device)
-    warnings.filterwarnings("ignore", "topology.weights: ")  # the process that started this worker has shown them
     job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
     communicator = Distributed(job.blocks, transport, job.patience)

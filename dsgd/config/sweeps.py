@@ -13,9 +13,7 @@ from itertools import product
 from math import prod
 from typing import TYPE_CHECKING, Any
 
-from dsgd.data.download import SETTING as DOWNLOAD
 from dsgd.storage.safe_yaml import read_text
-from dsgd.training.settings.parts import plain
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
@@ -71,17 +69,6 @@ def read_sweep(words: Sequence[str]) -> Sweep:
 
 def key_of(word: str) -> str:
     return word.partition("=")[0].strip()
-
-
-def split_download(words: Sequence[str]) -> tuple[bool, list[str]]:
-    """Return the value of `task.download`, which decides no result, and the other overrides."""
-    download, others = False, []
-    for word in words:
-        if key_of(word) == DOWNLOAD:
-            download = plain(bool, read_text(word.partition("=")[2], DOWNLOAD, DOWNLOAD), DOWNLOAD)
-        else:
-            others.append(word)
-    return download, others
 
 
 def split_values(text: str) -> tuple[str, ...]:

@@ -16,8 +16,15 @@ def download_field() -> bool:
     return field(default=False, kw_only=True, repr=False, compare=False, metadata=DOWNLOAD_FIELD)
 
 
+def has_own_download(kind: Any) -> bool:
+    """True for a user's class whose parameter `download` is an ordinary one, and so a part of a run's identity."""
+    if not is_dataclass(kind):
+        return False
+    return any(parameter.name == "download" and parameter.metadata != DOWNLOAD_FIELD for parameter in fields(kind))
+
+
 def with_download(value: Any, download: bool = True) -> Any:
-    """Return a data set, or anything that holds some, with `download` set in all that have this parameter."""
+    """Return a data set, or anything that holds some, with the permission set in all that have its field."""
     if type(value) in (tuple, list):
         items = [with_download(item, download) for item in value]
         is_same = all(new is old for new, old in zip(items, value, strict=True))
@@ -28,7 +35,7 @@ def with_download(value: Any, download: bool = True) -> Any:
     changed = value
     for parameter in fields(value):
         old = new = getattr(value, parameter.name, None)
-        if parameter.name == "download" and hasattr(value, "load"):
+        if parameter.metadata == DOWNLOAD_FIELD:
             new = download
         elif parameter.repr:
             new = with_download(old, download)

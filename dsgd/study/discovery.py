@@ -166,10 +166,10 @@ def study_folder(study: Study, preset: str | None = None, seed: int | None = Non
 
     Another seed than the preset's, or changed settings in `words`, give another folder.
     """
-    from dsgd.config.sweeps import split_download
+    from dsgd.config.download import split_study_download
 
-    _, words = split_download(words)
     name, settings = settings_of(study, preset)
+    _, words = split_study_download(settings, words)
     other = "" if seed in (None, settings.seed) else f"-seed-{seed}"
     changed = f"-changed-{hashlib.sha256(' '.join(words).encode()).hexdigest()[:8]}" if words else ""
     return Path("runs") / _nameable(f"study-{study_name(study)}-{name}{other}{changed}", run_folder.NAME)

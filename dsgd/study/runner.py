@@ -191,11 +191,11 @@ class StudyJob:
     ) -> StudyJob:
         """Return the job of a changed preset. Without `changes`, they are read from the words."""
         from dsgd import config
-        from dsgd.config.sweeps import split_download
+        from dsgd.config.download import split_study_download
         from dsgd.data.download import with_download
 
-        download, words = split_download(words)
         preset, settings = settings_of(study, preset, seed)
+        download, words = split_study_download(settings, words)
         if changes is None:
             changes = config.changes(settings, words)
         known = [field.name for field in fields(settings)]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from operator import call as call_module
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.derived.held_out import SplitRule, with_split_rule
+from dsgd.data.download import has_own_download
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
@@ -87,7 +88,7 @@ def without_downloads(settings: Any) -> Any:
         return settings
     kept = {key: without_downloads(value) for key, value in settings.items()}
     kind: Any = TASKS.get(str(kept.get("name")))
-    if kind and not any(f.name == "download" and f.repr for f in fields(kind)):
+    if kind and not has_own_download(kind):
         kept.pop("download", None)
     return kept
 

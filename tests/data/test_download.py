@@ -4,7 +4,7 @@ import os
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,7 +17,7 @@ from dsgd.config.typed_settings import TypedSettings
 from dsgd.data import Cifar10, FashionMnist, HuggingFace, Mnist
 from dsgd.data.builtin import archives, cifar_files, fashion_mnist, idx_images, mnist
 from dsgd.errors import InputError
-from dsgd.study.discovery import find_study, study_files
+from dsgd.study.discovery import find_study, study_files, study_folder
 from dsgd.study.runner import StudyJob
 from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.provenance.own_parts import undescribed
@@ -151,6 +151,23 @@ def test_a_custom_task_may_sweep_its_own_parameter_download(dsgd_command, own_pa
     )
     assert status == 0, err
     assert len(dsgd.load_runs("both")) == 2
+
+
+def test_a_study_keeps_the_parameter_download_of_its_custom_task(own_parts):
+    @dsgd.register("task", "fetched")
+    @dataclass(frozen=True)
+    class Fetched:
+        download: bool = True
+
+        def load(self):
+            return dsgd.data.Digits().load()
+
+    fields = [("task", dsgd.data.DataSource, Fetched()), ("seeds", int, 1), ("seed", int, 0)]
+    study = SimpleNamespace(__name__="own", presets={"standard": make_dataclass("Settings", fields, frozen=True)()})
+    assert StudyJob.of(study, None, None, ["task.download=false"]).settings.task == Fetched(False)
+    assert study_folder(study, words=["task.download=false"]) != study_folder(study)
+    assert StudyJob.of(study, None, None, ["task=mnist", DOWNLOAD]).settings.task.download
+    assert study_folder(study, words=["task=mnist", DOWNLOAD]) == study_folder(study, words=["task=mnist"])
 
 
 @pytest.mark.parametrize("length", ["steps=2", "epochs=1"])

@@ -151,3 +151,11 @@ def test_a_download_is_cached_by_its_revision(hub):
     assert load(revision=OLD, download=True) == "4"
     hub.requests.clear()
     assert (load(), load(revision=OLD), load(download=True), hub.requests) == ("6", "4", "6", [])
+
+
+def test_the_example_file_of_global_merging_trains_its_own_model():
+    write("toy", train=16, valid=4)
+    file = Path(__file__).parents[2] / "docs/examples/protocols/global_merging.yaml"
+    run = dsgd.load_config(file, ["task.path=toy", "n=2", "batch_size=4", "rounds=2", "local_steps=1"])
+    first, *_, last = dsgd.train(run).history
+    assert last["test_loss_mean_model"] != first["test_loss_mean_model"]

@@ -3,6 +3,7 @@
 import re
 from copy import deepcopy
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from torch.nn.utils import parameters_to_vector, vector_to_parameters
 import dsgd
 from dsgd.storage.safe_yaml import read_text
 from dsgd.training.validation.fit import sampler_of
+from topologies import RandomPull
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guides" / "recipes.md").read_text("utf-8")
 FILES = dict(re.findall(r"```yaml\n# (\w+)\.yaml\n(.*?)```", PAGE, re.DOTALL))
@@ -61,19 +63,33 @@ def test_fedavg():
     assert_trains_to(run, models)
 
 
-@pytest.mark.parametrize(("words", "times"), [([], 1), (["gossip={name: repeated, times: 4}"], 4)])
+PROTOCOL = [
+    "topology=random_pull",
+    "topology.schedule.neighbours=2",
+    "task.partition=balanced_dirichlet",
+    "batch_size=8",
+]
+
+
+@pytest.mark.parametrize(("words", "times"), [([], 1), (["gossip={name: repeated, times: 4}"], 4), (PROTOCOL, 1)])
 def test_dfedsam(words, times):
-    run, models, batches = recipe("dfedsam", *words)
+    run, models, _ = recipe("dfedsam", *words)
+    data = run.task.data.load()
+    x, y, sampler = torch.from_numpy(data.train.x).double(), torch.from_numpy(data.train.y), sampler_of(run, data)
+    length = 2 * LOCAL if words == PROTOCOL else LOCAL  # 16 examples per node
     for number in range(ROUNDS):
         optimizers = [optim.SGD(model.parameters(), lr=0.1 * 0.998**number, momentum=0.9) for model in models]
-        for model, batch, optimizer in [*zip(models, batches, optimizers, strict=True)] * LOCAL:
+        for node, step in product(range(N), range(number * length, (number + 1) * length)):
+            model, optimizer, rows = models[node], optimizers[node], sampler.indices_of(node, step).copy()
+            batch = x[rows], y[rows]
             backward(model, batch)
             w, g = matrix([model]), parameters_to_vector(p.grad for p in model.parameters())
             put(w + 0.01 * g / g.norm(), [model])
             backward(model, batch)
             put(w, [model])
             optimizer.step()
-        put(RING.matrix_power(times) @ matrix(models), models)
+        W = torch.from_numpy(RandomPull(N, 2)(number).sparse().toarray()) if words == PROTOCOL else RING
+        put(W.matrix_power(times) @ matrix(models), models)
     assert_trains_to(run, models, 1e-12)
 
 

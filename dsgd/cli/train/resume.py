@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.next_commands import argument
 from dsgd.config import BESIDE_RUN, Config, ConfigError, load
+from dsgd.config.download import split_download
 from dsgd.config.plugins import Unloaded
-from dsgd.config.sweeps import split_download
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.resumed import in_unit_of, length_given

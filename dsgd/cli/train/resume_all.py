@@ -24,9 +24,10 @@ from dsgd.cli.train.study import show as show_study
 from dsgd.cli.train.study import split_backend
 from dsgd.cli.train.sweep import show_table
 from dsgd.config import Config, ConfigError, load
+from dsgd.config.download import split_download
 from dsgd.config.plugins import unloaded_code
 from dsgd.config.program_parts import program_parts
-from dsgd.config.sweeps import file_name_of, key_of, split_download
+from dsgd.config.sweeps import file_name_of, key_of
 from dsgd.config.typed_settings import TypedSettings
 from dsgd.data.download import with_download
 from dsgd.errors import UserError

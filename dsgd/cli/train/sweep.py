@@ -24,10 +24,9 @@ from dsgd.cli.train.dry_run import show_sweep
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.config import BESIDE_RUN, ConfigError
 from dsgd.config.checks import check_model
-from dsgd.config.overrides import with_overrides
+from dsgd.config.download import fixed_settings, refuse_swept_download
 from dsgd.config.sweeps import file_name_of, key_of, label_of
 from dsgd.config.typed_settings import TypedSettings
-from dsgd.data.download import SETTING as DOWNLOAD
 from dsgd.errors import Problem, UnknownKey
 from dsgd.recording.recorded import warn_of_large_files
 from dsgd.storage import host, run_folder
@@ -39,7 +38,6 @@ from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob, Swept
-from dsgd.training.task import without_downloads
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -50,27 +48,9 @@ if TYPE_CHECKING:
 FINISHED = ("ok", "diverged", "unsupported")
 
 
-def _sets_download(typed: TypedSettings) -> bool:
-    """True if the first run sets dsgd's `download`, and not a custom task's parameter of that name."""
-    first, _ = with_overrides(typed.content, typed.sweep.overrides(next(typed.sweep.choices())))
-    return bool(without_downloads(first) != first)
-
-
-def _fixed_settings(typed: TypedSettings) -> dict[str, Any]:
-    """Return the settings that are not swept, as they would be typed without `task.download`."""
-    words = typed.sweep.fixed()
-    if _sets_download(typed):
-        words = [word for word in words if not key_of(word).endswith(".download")]
-    given, _ = with_overrides(typed.content, words)
-    settings = without_downloads(given)
-    if settings.get("task") != given.get("task") and [*settings["task"]] == ["name"]:
-        settings["task"] = settings["task"]["name"]
-    return settings
-
-
 def default_folder(typed: TypedSettings, name: str) -> Path:
     """Return a folder in `runs` whose name depends on the swept parameters, not on their values."""
-    told = {name: value for name, value in _fixed_settings(typed).items() if name not in BESIDE_RUN}
+    told = {name: value for name, value in fixed_settings(typed).items() if name not in BESIDE_RUN}
 
     def named(settings: Mapping[str, Any]) -> Path:
         digest = hashlib.sha256(json.dumps([settings, sorted(typed.sweep.swept)], sort_keys=True).encode())
@@ -105,8 +85,7 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
     Raises:
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
     """
-    if DOWNLOAD in settings.sweep.swept and _sets_download(settings):
-        raise ConfigError(f"{DOWNLOAD}: got several values; expected one, since it does not change the results")
+    refuse_swept_download(settings)
     points, skipped, problems = list[Point](), list[dict[str, Any]](), dict[Problem, str]()
     cause: BaseException | None = None
     for choice in settings.sweep.choices():

@@ -12,10 +12,13 @@ from topologies.sums import has_row_weights, row_weights_note
 
 
 def check_row_weights(run: RunSpec) -> None:
-    """Warn that nodes count unequally. Raise KnobError if the algorithm would count them equally all the same."""
-    if not (run.algorithm_traits.uses_graph and has_row_weights(run.topology)):
-        return
-    if isinstance(run.scheme, AdPsgd | RelaySgd):
+    """Raise KnobError if the weights count nodes unequally, and the algorithm would count them equally."""
+    if isinstance(run.scheme, AdPsgd | RelaySgd) and has_row_weights(run.topology):
         got = f"got {name_of(run.scheme)}, which averages with equal weights, with a W whose columns do not sum to 1"
         raise KnobError("algorithm", f"{got}; expected consensus or adapt_then_combine, or topology.weights=auto")
-    warnings.warn(f"topology.weights: {row_weights_note(run.topology)}", stacklevel=1)
+
+
+def warn_of_row_weights(run: RunSpec) -> None:
+    """Warn if the weights count nodes unequally."""
+    if run.algorithm_traits.uses_graph and has_row_weights(run.topology):
+        warnings.warn(f"topology.weights: {row_weights_note(run.topology)}", stacklevel=1)

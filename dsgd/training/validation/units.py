@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import warnings
 
+from dsgd.metrics import Accuracy, Merging, Metric
 from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.recipe.torch_scheduler import warn_of_epochs
 from dsgd.training.run import Run
-from dsgd.training.settings.length import LENGTHS
+from dsgd.training.settings.length import COPIED, LENGTHS
 from dsgd.training.settings.rounds import has_pauses
 from dsgd.training.settings.run_subclasses import later_setting
 
@@ -18,20 +20,44 @@ def warn_of_units(run: Run) -> None:
     rounds = later_setting(run, "rounds")
     if rounds is None:
         warn_of_epochs(scheduler, run.epochs, run.steps)
-        _warn_of_last_round(run)
+        _warn_of_drift(run)
     else:
         warn_of_epochs(scheduler, rounds, run.steps, "round")
         _warn_of_evaluations(run)
 
 
-def _warn_of_last_round(run: Run) -> None:
-    """Warn if the final replicas have drifted apart since their last gossip. Asynchronous ones share no rounds."""
+def _warn_of_drift(run: Run) -> None:
+    """Warn if replicas are evaluated inside a round, where they drift apart. Asynchronous ones share no rounds."""
     if run.steps_by_events or run.n == 1 or not run.algorithm_traits.uses_graph:
         return
-    length = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
-    whole, extra = divmod(run.steps, length)
-    if not whole or not extra:  # a run that never mixes trains its replicas apart on purpose
+    if any(map(_accepts_drift, run.metrics)):
         return
+    length = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
+    if length > run.steps:  # a run that never mixes trains its replicas apart on purpose
+        return
+    if run.steps % length:
+        _warn_of_last_round(run, length)
+    elif "measure_every" in vars(run).get(COPIED, ()):
+        _warn_of_sawtooth(run, length)
+
+
+def _accepts_drift(metric: Metric) -> bool:
+    """True for a metric that measures the effect of the drift, or that is set to leave out the replicas."""
+    return isinstance(metric, Merging) or (isinstance(metric, Accuracy) and not metric.replicas)
+
+
+def _warn_of_sawtooth(run: Run, length: int) -> None:
+    every = run.measure_every
+    if every < run.steps and every % length:
+        warnings.warn(
+            f"measure_every: evaluations every {every} steps fall inside the communication rounds of {length} steps, "
+            f"so curves may zigzag; measure_every={math.ceil(every / length) * length} follows the gossip",
+            stacklevel=2,
+        )
+
+
+def _warn_of_last_round(run: Run, length: int) -> None:
+    whole, extra = divmod(run.steps, length)
     nearest = whole + 1 if 2 * extra >= length else whole
     remedy = f"steps={nearest * length}"
     if not has_pauses(run.topology):

@@ -1,0 +1,63 @@
+"""Separate the permission `task.download` from the typed settings that decide a job's results and folder."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from dsgd.config import changes
+from dsgd.config.overrides import with_overrides
+from dsgd.config.sweeps import key_of
+from dsgd.config.typed_settings import TypedSettings
+from dsgd.data.download import SETTING as DOWNLOAD
+from dsgd.data.download import has_own_download
+from dsgd.errors import ConfigError
+from dsgd.storage.safe_yaml import read_text
+from dsgd.training.settings.parts import plain
+from dsgd.training.task import without_downloads
+
+
+def split_download(words: Sequence[str]) -> tuple[bool, list[str]]:
+    """Return the value of `task.download`, which decides no result, and the other overrides."""
+    download, others = False, []
+    for word in words:
+        if key_of(word) == DOWNLOAD:
+            download = plain(bool, read_text(word.partition("=")[2], DOWNLOAD, DOWNLOAD), DOWNLOAD)
+        else:
+            others.append(word)
+    return download, others
+
+
+def split_study_download(settings: Any, words: Sequence[str]) -> tuple[bool, list[str]]:
+    """Split a study's overrides likewise, unless its own setting `task` has such a parameter or key."""
+    if DOWNLOAD in map(key_of, words):
+        with suppress(ConfigError):
+            task = changes(settings, words)["task"]
+            if isinstance(task, Mapping) or has_own_download(type(task)):
+                return False, [*words]
+    return split_download(words)
+
+
+def refuse_swept_download(typed: TypedSettings) -> None:
+    """Raise ConfigError if a sweep varies the permission."""
+    if DOWNLOAD in typed.sweep.swept and _sets_download(typed):
+        raise ConfigError(f"{DOWNLOAD}: got several values; expected one, since it does not change the results")
+
+
+def _sets_download(typed: TypedSettings) -> bool:
+    """True if the first run sets dsgd's `download`, and not a custom task's parameter of that name."""
+    first, _ = with_overrides(typed.content, typed.sweep.overrides(next(typed.sweep.choices())))
+    return bool(without_downloads(first) != first)
+
+
+def fixed_settings(typed: TypedSettings) -> dict[str, Any]:
+    """Return the settings that are not swept, as they would be typed without `task.download`."""
+    words = typed.sweep.fixed()
+    if _sets_download(typed):
+        words = [word for word in words if not key_of(word).endswith(".download")]
+    given, _ = with_overrides(typed.content, words)
+    settings = without_downloads(given)
+    if settings.get("task") != given.get("task") and [*settings["task"]] == ["name"]:
+        settings["task"] = settings["task"]["name"]
+    return settings

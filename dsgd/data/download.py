@@ -3,28 +3,43 @@
 from __future__ import annotations
 
 from copy import copy
-from dataclasses import field, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from typing import Any
 
 SETTING = "task.download"
-DOWNLOAD_FIELD = {"dsgd": "download", "dsgd_digest": False}
+DATA_KEYS = ("task", "source", "data", "alike", "split")  # the parameters of built-in components that hold a data set
 REMEDY = f"add {SETTING}=true (download=True in Python)"
 
 
-def download_field() -> bool:
-    """Return the field `download`, which no comparison, digest or stored configuration contains."""
-    return field(default=False, kw_only=True, repr=False, compare=False, metadata=DOWNLOAD_FIELD)
+class Downloadable:
+    """A data set whose constructor takes `download`.
+
+    The permission is no field, so no comparison or stored configuration has it, and a subclass may use the name.
+    """
+
+    _may_download = False
 
 
 def has_own_download(kind: Any) -> bool:
-    """True for a user's class whose parameter `download` is an ordinary one, and so a part of a run's identity."""
-    if not is_dataclass(kind):
+    """True for a user's class with a field `download`, which is an ordinary parameter."""
+    return is_dataclass(kind) and any(parameter.name == "download" for parameter in fields(kind))
+
+
+def takes_download(kind: type[Any]) -> bool:
+    """True if a data set's class takes the permission: to use it, to hand it to its source, or as a built-in one."""
+    if has_own_download(kind):
         return False
-    return any(parameter.name == "download" and parameter.metadata != DOWNLOAD_FIELD for parameter in fields(kind))
+    is_derived = any(parameter.name == "source" for parameter in fields(kind))
+    return issubclass(kind, Downloadable) or is_derived or kind.__module__.startswith("dsgd.data.")
+
+
+def may_download(value: Any) -> bool:
+    """True if a data set, or one that it holds, has the permission."""
+    return with_download(value, False) is not value
 
 
 def with_download(value: Any, download: bool = True) -> Any:
-    """Return a data set, or anything that holds some, with the permission set in all that have its field."""
+    """Return a data set, or anything that holds some, with the permission set in each `Downloadable`."""
     if type(value) in (tuple, list):
         items = [with_download(item, download) for item in value]
         is_same = all(new is old for new, old in zip(items, value, strict=True))
@@ -32,14 +47,16 @@ def with_download(value: Any, download: bool = True) -> Any:
     if not is_dataclass(type(value)):
         return value
 
-    changed = value
+    changes: dict[str, Any] = {}
+    if isinstance(value, Downloadable) and value._may_download != download:
+        changes["_may_download"] = download
     for parameter in fields(value):
-        old = new = getattr(value, parameter.name, None)
-        if parameter.metadata == DOWNLOAD_FIELD:
-            new = download
-        elif parameter.repr:
-            new = with_download(old, download)
-        if new is not old:
-            changed = copy(changed)  # `replace` would drop attributes that are no fields
-            object.__setattr__(changed, parameter.name, new)
+        old = getattr(value, parameter.name, None)  # a field without init may be unset
+        if parameter.repr and (new := with_download(old, download)) is not old:
+            changes[parameter.name] = new
+    if not changes:
+        return value
+    changed = copy(value)  # `replace` would drop attributes that are no fields
+    for name, new in changes.items():
+        object.__setattr__(changed, name, new)
     return changed

@@ -60,8 +60,9 @@ class Preprocessing:
         import torch
 
         x = self._read(rows, options)
-        scaled = [np.shape(scale.mean) for scale in self.encoding.scales]
-        shapes = {tuple(self.input_shape), *(shape for shape in scaled if shape != (*x.shape[1:2], 1, 1))}
+        per_channel = (*x.shape[1:2], 1, 1)  # such a scale fits images of any size
+        shapes = {np.shape(scale.mean) for scale in self.encoding.scales} - {per_channel}
+        shapes.add(tuple(self.input_shape))
         if others := shapes - {x.shape[1:]}:
             raise InputError(f"rows: got inputs of shape {x.shape[1:]}; expected {min(others)}")
         for scale in self.encoding.scales:

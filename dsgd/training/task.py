@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.derived.held_out import SplitRule, with_split_rule
-from dsgd.data.download import has_own_download
+from dsgd.data.download import DATA_KEYS, takes_download
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
@@ -80,15 +80,15 @@ def with_rule(task: Task, legacy: bool) -> Task:
     return with_split_rule(task, split_rule(task))
 
 
-def without_downloads(settings: Any) -> Any:
+def without_downloads(settings: Any, key: str = "") -> Any:
     """Return a configuration without the permission to download. A custom task keeps its own parameter of that name."""
     if isinstance(settings, list):
         return [without_downloads(item) for item in settings]
     if not isinstance(settings, Mapping):
         return settings
-    kept = {key: without_downloads(value) for key, value in settings.items()}
-    kind: Any = TASKS.get(str(kept.get("name")))
-    if kind and not has_own_download(kind):
+    kept = {name: without_downloads(value, name) for name, value in settings.items()}
+    kind = TASKS.get(str(kept.get("name")))
+    if key in DATA_KEYS and kind and takes_download(kind):
         kept.pop("download", None)
     return kept
 

@@ -16,11 +16,16 @@ from dsgd.config import load_config
 from dsgd.config.typed_settings import TypedSettings
 from dsgd.data import Cifar10, FashionMnist, HuggingFace, Mnist
 from dsgd.data.builtin import archives, cifar_files, fashion_mnist, idx_images, mnist
+from dsgd.data.download import may_download, with_download
 from dsgd.errors import InputError
+from dsgd.introspection.digests import read
+from dsgd.recording.identity import code_parts
 from dsgd.study.discovery import find_study, study_files, study_folder
 from dsgd.study.runner import StudyJob
 from dsgd.training.provenance.fingerprint import key, origin
-from dsgd.training.provenance.own_parts import undescribed
+from dsgd.training.settings.parts import type_hints
+from dsgd.training.settings.registry import PARTS
+from dsgd.training.task import without_downloads
 
 DOWNLOAD = "task.download=true"
 SMALL = ["task=cifar10", "model=linear", "n=2", "batch_size=4", "steps=2", "lr=0.001"]
@@ -113,12 +118,41 @@ def test_the_setting_reaches_sources_and_is_no_part_of_the_identity(server, task
 
 
 @dataclass(frozen=True)
-class Subclass(Cifar10):
-    pass
+class WithField(Cifar10):
+    root: str = "data"
+    download: bool = True
 
 
-def test_the_inherited_field_adds_no_digest_to_a_subclass():
-    assert [*undescribed(dsgd.Run(task=Subclass(download=True)))] == []
+@dataclass(frozen=True)
+class WithMethod(Cifar10):
+    def download(self):
+        return "own"
+
+
+def test_a_subclass_keeps_its_own_download_which_permits_nothing(server):
+    assert (WithField(9, "there", False).root, WithMethod().download()) == ("there", "own")
+    for data in (WithField(), WithMethod()):
+        with pytest.raises(FileNotFoundError):
+            data.load()
+    assert server.requests == []
+
+
+def test_no_digest_has_the_permission():
+    assert read(Cifar10(download=True)).sha256 == read(Cifar10()).sha256
+    assert code_parts(dsgd.Run(task=with_download(WithMethod()))) == code_parts(dsgd.Run(task=WithMethod()))
+
+
+def test_changed_parameters_keep_the_permission():
+    run = dsgd.Run(task=Cifar10(download=True))
+    assert may_download(run.with_settings(**{"task.train_size": 9}).task)
+    assert not may_download(run.with_settings(**{"task.download": False}).task)
+
+
+def test_stored_settings_lose_the_permission_of_data_sets_only():
+    permitted, plain = {"name": "text", "download": True}, {"name": "text"}
+    keys = {name for kind in PARTS for name, hint in type_hints(kind).items() if hint is dsgd.data.DataSource}
+    given = {"model": permitted, "task": permitted | dict.fromkeys(keys, permitted)}
+    assert without_downloads(given) == {"model": permitted, "task": plain | dict.fromkeys(keys, plain)}
 
 
 @pytest.mark.parametrize(
@@ -166,7 +200,7 @@ def test_a_study_keeps_the_parameter_download_of_its_custom_task(own_parts):
     study = SimpleNamespace(__name__="own", presets={"standard": make_dataclass("Settings", fields, frozen=True)()})
     assert StudyJob.of(study, None, None, ["task.download=false"]).settings.task == Fetched(False)
     assert study_folder(study, words=["task.download=false"]) != study_folder(study)
-    assert StudyJob.of(study, None, None, ["task=mnist", DOWNLOAD]).settings.task.download
+    assert may_download(StudyJob.of(study, None, None, ["task=mnist", DOWNLOAD]).settings)
     assert study_folder(study, words=["task=mnist", DOWNLOAD]) == study_folder(study, words=["task=mnist"])
 
 
@@ -187,7 +221,7 @@ def test_a_folder_downloads_only_if_its_user_says_so(server, dsgd_command):
     assert "download" not in config.read_text()
     config.write_text(config.read_text().replace("  name: cifar10\n", "  name: cifar10\n  download: true\n"))
     assert "download" in config.read_text()
-    assert not dsgd.load("run").run.task.data.download
+    assert not may_download(dsgd.load("run").run.task)
     assert DOWNLOAD in dsgd_command("resume", "run", "steps=4")[2]
     assert len(server.requests) == 1
     config.write_text(config.read_text().replace("  download: true\n", ""))

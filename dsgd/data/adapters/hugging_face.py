@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import InitVar, dataclass, replace
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path
@@ -18,7 +18,7 @@ from dsgd.data.adapters.frame_sources import USUAL_X, USUAL_Y, random_split
 from dsgd.data.adapters.hub import open_splits
 from dsgd.data.changes import Versions
 from dsgd.data.conversion.labels import Kind
-from dsgd.data.download import download_field
+from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
 from dsgd.data.examples import DataSet, Pixels
 from dsgd.errors import KnobError, bad_value
@@ -30,7 +30,7 @@ WATCHED_FILES = 100  # of a folder, for changes while a program runs; it may hav
 
 
 @dataclass(frozen=True)
-class HuggingFace:
+class HuggingFace(Downloadable):
     """A Hugging Face data set of images, numbers or tokenised texts, by name or folder; needs the extra `hub`.
 
     Images are standardised per channel. If some have colour, all become RGB.
@@ -56,9 +56,10 @@ class HuggingFace:
     test: str = "test"
     labels: Kind = "auto"
     size: int | None = None
-    download: bool = download_field()
+    download: InitVar[bool] = False
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, download: bool) -> None:
+        object.__setattr__(self, "_may_download", download)
         object.__setattr__(self, "path", str(self.path))
         if isinstance(self.x, list):
             object.__setattr__(self, "x", tuple(self.x))
@@ -91,11 +92,12 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
 
 def _two_splits(spec: HuggingFace) -> tuple[dict[str, Any], list[str]]:
     """Return the training and test splits by name, and a note if dsgd has made them."""
-    splits = open_splits(spec.path, spec.config, spec.revision, spec.download)
+    splits = open_splits(spec.path, spec.config, spec.revision, spec._may_download)
     if not isinstance(splits, Mapping):
         splits = {"train": splits}
     train = frames.split_of(splits, spec.train)
-    if len(splits) == 1 and spec.test == "test" != spec.train:
+    has_default_test = spec.test == "test" and spec.train != "test"
+    if len(splits) == 1 and has_default_test:
         trained, tested = map(train.select, random_split(len(train)))
         return {spec.train: trained, "test": tested}, ["tested on a random tenth"]
     test = frames.tested_on(splits, spec.test)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, read_batches
-from dsgd.data.download import download_field
+from dsgd.data.download import Downloadable
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 
@@ -26,9 +26,9 @@ FILE_BYTES = 10_000 * RECORD
 MEAN, STD = (0.4914, 0.4822, 0.4465), (0.2470, 0.2435, 0.2616)
 
 
-@dataclass(frozen=True)
-class Cifar10:
-    """CIFAR-10: 50,000 + 10,000 colour images in ten classes.
+@dataclass(frozen=True, init=False)
+class Cifar10(Downloadable):
+    """CIFAR-10: 50,000 + 10,000 colour images in ten classes; `download=true` fetches it.
 
     Images have the shape (3, 32, 32) and are standardised per channel.
 
@@ -37,16 +37,19 @@ class Cifar10:
     """
 
     train_size: int | None = None
-    download: bool = download_field()
 
     _order = SHUFFLED
+
+    def __init__(self, train_size: int | None = None, *, download: bool = False) -> None:
+        vars(self).update(train_size=train_size, _may_download=download)
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)
 
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one of wrong size or labels."""
-        return _load(self, found(10, FILES, self.download))
+        return _load(self, found(10, FILES, self._may_download))
 
 
 @lru_cache(maxsize=2)

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
 from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, read_batches
-from dsgd.data.download import download_field
+from dsgd.data.download import Downloadable
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 from dsgd.errors import bad_value
@@ -25,9 +25,9 @@ CLASSES = {"coarse": 20, "fine": 100}  # in the order of a record's labels
 MEAN, STD = (0.5071, 0.4867, 0.4408), (0.2675, 0.2565, 0.2761)
 
 
-@dataclass(frozen=True)
-class Cifar100:
-    """CIFAR-100: 50,000 + 10,000 colour images in 100 classes.
+@dataclass(frozen=True, init=False)
+class Cifar100(Downloadable):
+    """CIFAR-100: 50,000 + 10,000 colour images in 100 classes; `download=true` fetches it.
 
     Images have the shape (3, 32, 32) and are standardised per channel.
 
@@ -38,9 +38,14 @@ class Cifar100:
 
     train_size: int | None = None
     labels: Literal["fine", "coarse"] = "fine"
-    download: bool = download_field()
 
     _order = SHUFFLED
+
+    def __init__(
+        self, train_size: int | None = None, labels: Literal["fine", "coarse"] = "fine", *, download: bool = False
+    ) -> None:
+        vars(self).update(train_size=train_size, labels=labels, _may_download=download)
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)
@@ -49,7 +54,7 @@ class Cifar100:
 
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one of wrong size or labels."""
-        return _load(self, found(100, [*FILES], self.download))
+        return _load(self, found(100, [*FILES], self._may_download))
 
 
 @lru_cache(maxsize=2)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
-from dsgd.data.download import download_field
+from dsgd.data.download import Downloadable
 from dsgd.data.examples import DataSet, check_train_size
 from dsgd.data.representatives import SHUFFLED
 
@@ -24,9 +24,9 @@ INSTALLED = "/usr/share/datasets/fashion-mnist"
 IMAGES = IdxImages("Fashion-MNIST", FILES, mean=0.2860, std=0.3530)
 
 
-@dataclass(frozen=True)
-class FashionMnist:
-    """Fashion-MNIST: 60,000 + 10,000 grey images of clothing in ten classes.
+@dataclass(frozen=True, init=False)
+class FashionMnist(Downloadable):
+    """Fashion-MNIST: 60,000 + 10,000 grey images of clothing in ten classes; `download=true` fetches it.
 
     Images have the shape (1, 28, 28) and are standardised.
 
@@ -35,9 +35,12 @@ class FashionMnist:
     """
 
     train_size: int | None = None
-    download: bool = download_field()
 
     _order = SHUFFLED
+
+    def __init__(self, train_size: int | None = None, *, download: bool = False) -> None:
+        vars(self).update(train_size=train_size, _may_download=download)
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)
@@ -45,4 +48,4 @@ class FashionMnist:
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one with wrong content."""
         folders = *data_folders("fashion-mnist", "FashionMNIST/raw"), Path(INSTALLED)
-        return IMAGES.load(folders, self.train_size, self.download)
+        return IMAGES.load(folders, self.train_size, self._may_download)

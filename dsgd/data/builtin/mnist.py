@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
-from dsgd.data.download import download_field
+from dsgd.data.download import Downloadable
 from dsgd.data.examples import DataSet, check_train_size
 
 FILES = {
@@ -22,9 +22,9 @@ FILES = {
 IMAGES = IdxImages("MNIST", FILES, mean=0.1307, std=0.3081)
 
 
-@dataclass(frozen=True)
-class Mnist:
-    """MNIST: 60,000 + 10,000 grey images of handwritten digits.
+@dataclass(frozen=True, init=False)
+class Mnist(Downloadable):
+    """MNIST: 60,000 + 10,000 grey images of handwritten digits; `download=true` fetches it.
 
     Images have the shape (1, 28, 28) and are standardised.
 
@@ -33,7 +33,10 @@ class Mnist:
     """
 
     train_size: int | None = None
-    download: bool = download_field()
+
+    def __init__(self, train_size: int | None = None, *, download: bool = False) -> None:
+        vars(self).update(train_size=train_size, _may_download=download)
+        self.__post_init__()
 
     def __post_init__(self) -> None:
         check_train_size(self.train_size, TRAIN)
@@ -41,5 +44,5 @@ class Mnist:
     def load(self) -> DataSet:
         """Load the data set. Raise FileNotFoundError for a missing file, ValueError for one with wrong content."""
         return IMAGES.load(
-            data_folders("mnist", "MNIST", "MNIST/raw", "mnist/MNIST/raw"), self.train_size, self.download
+            data_folders("mnist", "MNIST", "MNIST/raw", "mnist/MNIST/raw"), self.train_size, self._may_download
         )

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data.download import DOWNLOAD_FIELD
 from dsgd.introspection.digests import Reading, read
 from dsgd.training.provenance.own_modules import ROOMS
 from dsgd.training.provenance.plugins import carried
@@ -125,8 +124,7 @@ def _is_spelled(value: Any) -> bool:
     if not is_dataclass(value) or isinstance(value, type):
         return isinstance(value, SPELLED)
     given = [f for f in fields(value) if f.init and (f.repr or not _is_ours(type(value)))]
-    digested = [f for f in given if f.metadata != DOWNLOAD_FIELD]  # a subclass of a built-in data set inherits it
-    return all(f.repr and _is_spelled(getattr(value, f.name)) for f in digested)
+    return all(f.repr and _is_spelled(getattr(value, f.name)) for f in given)
 
 
 def described(run: Run) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from functools import cache, lru_cache, partial
 from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
+from dsgd.data.download import Downloadable, has_own_download, takes_download, with_download
 from dsgd.errors import dotted
 from dsgd.gossip.compression import Compressor
 from dsgd.training.settings.problems import (
@@ -22,6 +23,7 @@ from dsgd.training.settings.problems import (
     shown,
 )
 from dsgd.training.settings.registry import KINDS, PARTS, TABLES, name_of
+from dsgd.training.task import TASKS
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -77,6 +79,12 @@ def built(
 
     `special` reads some of the parameters; `also` are keys that are read elsewhere.
     """
+    if "download" in given and kind in TASKS.values() and takes_download(kind):
+        others = dict(given)
+        download = plain(bool, others.pop("download"), dotted(path, "download"))
+        return with_download(built(kind, others, path, special, fixed, also), download)
+    if issubclass(kind, Downloadable) and not has_own_download(kind):
+        also = (*also, "download")
     fixed = fixed or {}
     values = collected(knob_readers(kind, given, path, special or {}, tuple(fixed), also))
     try:

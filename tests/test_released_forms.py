@@ -3,13 +3,14 @@
 import pickle
 from dataclasses import astuple, dataclass, replace
 
+import networkx as nx
 import numpy as np
 import pytest
 
 import dsgd
 from dsgd.algorithms import AdaptThenCombine
 from dsgd.backends import LocalBackend
-from dsgd.data import ByLabel, DataSet, Digits, Dirichlet, Examples, GroupedDirichlet
+from dsgd.data import ByLabel, DataSet, Digits, Dirichlet, Examples, GroupedDirichlet, Shards
 from dsgd.data.columns import columns_of
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import column_of, groups_of
@@ -18,6 +19,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip.attacks import SignFlip
 from dsgd.parallel.own_algorithms import check_sends
 from dsgd.study import Key
+from dsgd.training.settings.registry import KINDS, PARTS
 from dsgd.training.task import mini_batches
 from topologies import OnePeerExponential, schedule_facts
 
@@ -163,3 +165,49 @@ def test_gossip_takes_an_algorithm_that_sends_rarely():
     check_sends(dsgd.Run(n=2, algorithm=Normalised(100)), layout)
     with pytest.raises(KnobError, match="sends nothing"):
         check_sends(dsgd.Run(n=2, algorithm=Normalised(10**9)), layout)
+
+
+def test_a_custom_schedule_keeps_the_name_of_a_later_graph(own_parts):
+    @dsgd.register("schedule", "ladder")
+    @dataclass(frozen=True)
+    class Ladder(OnePeerExponential):
+        pass
+
+    assert dsgd.Run(topology="ladder").topology == Ladder(16)
+
+
+def own_graph(n):
+    return nx.star_graph(n - 1)
+
+
+@dataclass(frozen=True)
+class OwnPartition(Shards):
+    pass
+
+
+@dataclass(frozen=True)
+class OwnSchedule(OnePeerExponential):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "name", "component", "key"),
+    [
+        ("graph", "lollipop", own_graph, "topology"),
+        ("schedule", "one_peer_ring", OwnSchedule, "topology"),
+        ("partition", "balanced_dirichlet", OwnPartition, "task.partition"),
+    ],
+)
+def test_a_folder_does_not_get_the_built_in_of_its_custom_name(dsgd_command, monkeypatch, kind, name, component, key):
+    with monkeypatch.context() as registered:
+        registered.setitem(getattr(KINDS[kind].table, "maps", [KINDS[kind].table])[0], name, component)
+        registered.setitem(PARTS, component, name)
+        trained = dsgd.train(task="digits", model="linear", n=4, steps=1, out="run", **{key: name})
+        assert dsgd.load("run").run == trained.run
+    loaded = dsgd.load("run")
+    assert (loaded.run, loaded.history) == (None, trained.history)
+    assert f"got the built-in {name}" in dsgd_command("resume", "run", "steps=2", "--other-version")[2]
+    if key == "topology":
+        with pytest.raises(ValueError, match="custom"):
+            loaded.mixing_matrix()

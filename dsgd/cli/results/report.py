@@ -17,6 +17,8 @@ from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, read
 from dsgd.config.program_parts import program_parts
 from dsgd.config.spelling import words
+from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.namesakes import refuse_namesakes
 from dsgd.recording.stored.opening import open_config, stored_settings
 from dsgd.storage.run_folder import CONFIG, refuse_occupied
 from dsgd.storage.run_record import Record, is_running, read_record
@@ -185,6 +187,7 @@ def _with_command(record: Record) -> RunReport:
     by_file = " ".join(["dsgd run", argument(file), *map(shlex.quote, named() or recorded_options(record.config))])
     try:
         content = stored_settings(record.path, record.config)
+        refuse_namesakes(Evidence(record.path), ["topology"])
         topology = read_topology(content.get("topology", {}), "topology")
     except REFUSALS as error:
         why = one_line(str(error).partition("\n")[0])

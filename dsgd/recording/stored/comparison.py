@@ -40,6 +40,7 @@ from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.run import Run, user_files
 from dsgd.training.settings.named_network import network_decides
+from dsgd.training.settings.run_subclasses import redefined
 from dsgd.training.settings.user_objects import definition_of, object_name
 from topologies import Topology
 from topologies.graphs import ALL_GRAPHS, is_random
@@ -159,7 +160,8 @@ def _settings_and_code(opened: OpenRun) -> Differences:
 def _other_settings(opened: OpenRun) -> Pairs:
     evidence, run = opened.evidence, without_network(opened.run)
     written = {name: value for name, value in evidence.config.items() if name not in BESIDE_RUN}
-    stored = LATER_SETTINGS | written
+    dropped = redefined(run) - run.settings().keys()  # by a subclass's attributes of the same names
+    stored = {name: value for name, value in LATER_SETTINGS.items() if name not in dropped} | written
     if not network_decides(stored, run):
         stored["network"] = None
 

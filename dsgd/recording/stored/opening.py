@@ -29,6 +29,7 @@ from dsgd.recording.display.console import say
 from dsgd.recording.identity import code_parts, fits_outputs
 from dsgd.recording.job import BESIDE_RUN, Config
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.namesakes import namesakes, refuse_namesakes
 from dsgd.recording.stored.upgrades import from_0_2, from_0_4, from_0_5, networks
 from dsgd.recording.stored.user_code import OtherExamples, UserCode, bind_code, candidate_tasks, has_examples
 from dsgd.storage.input_hashes import check_inputs, input_copies
@@ -121,6 +122,7 @@ def open_config(path: Path, read: Callable[[dict[str, Any]], Config], warns: boo
     except ValueError as error:
         raise ConfigError(str(error)) from None
     config = read(settings)
+    refuse_namesakes(evidence, settings)
     run = keep_rules(evidence, config.run, warns)
     return OpenRun(evidence, run), replace(config, run=run)
 
@@ -130,8 +132,8 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
     evidence = Evidence(path)
     config = stored_settings(path, evidence.config)
     settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
-    missing: dict[str, str] = {}
     settings = settings | bind_code(code, config) if code else _with_original_files(path, settings)
+    missing = namesakes(evidence)
     if code and "data" in code.objects:
         settings["task"] = _trained_task(evidence, candidate_tasks(code, config["task"]))
         if settings["task"] is None:
@@ -166,6 +168,7 @@ def at_checkpoint(opened: OpenRun, checkpoint: Checkpoint | None) -> OpenRun:
 
 def partial_run(path: Path, names: Collection[str], **given: Any) -> Run:
     """Return a run with only some of a folder's settings, so that it needs neither the data nor the other code."""
+    refuse_namesakes(Evidence(path), {*names} - given.keys())
     config = stored_settings(path)
     settings = {name: config[name] for name in names if name in config}
     if "local_steps" in names:

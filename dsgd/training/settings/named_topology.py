@@ -24,6 +24,7 @@ from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, Static, Topology,
 from topologies.arguments import knob_of
 from topologies.custom_graph import CustomGraph
 from topologies.formats.files import GRAPH_FORMATS, MATRIX_FORMATS, check_ending, is_file_name
+from topologies.networkx_graphs import NETWORKX_GRAPHS
 from topologies.sizes import check_size
 
 if TYPE_CHECKING:
@@ -58,8 +59,10 @@ def read_topology(given: Any, path: str) -> Schedule:
 
 
 def is_schedule_name(name: object) -> bool:
-    """True for the name of a schedule. A graph of the same name comes first."""
-    return isinstance(name, str) and name in ALL_SCHEDULES and name not in ALL_GRAPHS
+    """True for the name of a schedule. A graph of the same name comes first, unless dsgd has added it since 0.5."""
+    if not isinstance(name, str) or name not in ALL_SCHEDULES:
+        return False
+    return name not in ALL_GRAPHS or ALL_GRAPHS[name] in NETWORKX_GRAPHS
 
 
 def _innermost(given: Any, path: str) -> type[Any]:

@@ -6,7 +6,8 @@ A program for dsgd 0.2 may have its own `attack` or `seconds`. Its run then has 
 from __future__ import annotations
 
 from dataclasses import is_dataclass
-from inspect import get_annotations
+from dis import get_instructions
+from inspect import get_annotations, isfunction
 from typing import Any, ClassVar
 
 from dsgd.declarations import declared
@@ -52,7 +53,30 @@ def later_setting(run: object, name: str) -> Any:
 
 def keep_attributes(kind: type[Any]) -> None:
     """Drop the fields that would hide a new subclass's plain attributes and properties of the same names."""
+    _declare_assigned(kind)
     own = settings_with(kind, "yields_name").keys() & vars(kind).keys()
     # The decorator `dataclass`, if it follows, collects the fields again by these annotations.
     kind.__annotations__ = kind.__annotations__ | dict.fromkeys(own - kind.__annotations__.keys(), ClassVar[Any])
     kind.__dataclass_fields__ = {name: one for name, one in kind.__dataclass_fields__.items() if name not in own}
+
+
+def _declare_assigned(kind: Any) -> None:
+    """Make `rounds` and `local_epochs` attributes of a subclass whose `__init__` assigns them, as dsgd 0.5 allowed."""
+    constructor = vars(kind).get("__init__")
+    if not isfunction(constructor):
+        return
+    assigned = {step.argval for step in get_instructions(constructor) if step.opname == "STORE_ATTR"}
+    if "__setattr__" in constructor.__code__.co_names and "__dataclass_params__" not in vars(kind):
+        assigned.update(constructor.__code__.co_consts)
+    own = assigned & {"rounds", "local_epochs"}
+    if not own:
+        return
+    inherited = kind.__setattr__
+
+    def assign(run: object, name: str, value: object) -> None:
+        (object.__setattr__ if name in own else inherited)(run, name, value)
+
+    for name in own - vars(kind).keys():
+        setattr(kind, name, None)
+    if "__setattr__" not in constructor.__code__.co_names:  # a frozen dataclass must not have its own
+        kind.__setattr__ = assign

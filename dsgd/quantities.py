@@ -136,9 +136,8 @@ QUANTITIES = {
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
     "^(full_length_)?epsilon$": Quantity(0, 0),
-    "step|epoch|round|lr|seconds|message_age|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(
-        0, 0
-    ),
+    "^round$": Quantity(0, 0),
+    "step|epoch|lr|seconds|message_age|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
 }
 
 

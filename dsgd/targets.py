@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import math
 import re
+import warnings
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -190,7 +191,20 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
     if not (sign := sign or known.better):
         wanted = f"'{column} >= {finite:g}' or '{column} <= {finite:g}', since its name does not say which is better"
         raise bad_value("target", value, wanted)
+    warn_if_only_final(runs, column)
     return Target(column, sign, finite)
+
+
+def warn_if_only_final(runs: Collection[Sequence[Row]], column: str) -> None:
+    """Warn of a target on a column that a run has left out of all evaluations but the last, as light ones do."""
+    for rows in runs:
+        if len(rows) > 1 and column in rows[-1] and not any(column in row for row in rows[:-1]):
+            remedy = "train with 'metrics=[{name: accuracy, light: false}]', or set the metric's every"
+            if (sampled := column.replace("test_", "test_sample_", 1)) in rows[0]:
+                remedy = f"use {sampled}, or {remedy}"
+            effect = "so its cost is that of the whole run"
+            warnings.warn(f"target: {column} was measured only at the end, {effect}; {remedy}", stacklevel=1)
+            return
 
 
 def quantity_in(runs: Sequence[Sequence[Row]], column: str) -> Quantity:

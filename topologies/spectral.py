@@ -102,8 +102,8 @@ def stationary_consensus(W: AnyMatrix, order: Order = "consensus") -> float:
     """Return S(W), the squared consensus distance of long training in units of lr^2 sigma^2.
 
     With flat curvature and independent gradient noise of trace sigma^2, E Tr Xi -> lr^2 sigma^2 S(W). Xi is the
-    covariance of the replicas after a step, with the factor 1/n. S(W) is infinite if W is disconnected. Let Q = W Pi,
-    Pi = I - J, and g be noise. By `order`:
+    covariance of the replicas after a step, with the factor 1/n. S(W) is infinite if W is disconnected. Let
+    Q = Pi W Pi, Pi = I - J, and g be noise. By `order`:
 
     - consensus, w <- W w - lr g(w): X = Q X Q^T + Pi, S = tr X / n; for a symmetric W, (1/n) sum_{k>=2} 1 / (1 -
       lambda_k^2)
@@ -123,15 +123,14 @@ def stationary_consensus(W: AnyMatrix, order: Order = "consensus") -> float:
         return 0.0 if combines_last else 1 - 1 / W.shape[0]
     if slem(W) >= 1:
         return math.inf
-    if sums_in(as_csr(W)) == "rows":
-        wanted = "a doubly stochastic one for this theory, as the weights metropolis_hastings give"
-        raise InputError(f"got a W whose columns do not sum to 1; expected {wanted}")
     dense = _averaging(W)
     n = len(dense)
     Q, centre = dense - 1 / n, np.eye(n) - 1 / n
     if is_symmetric(dense):
         squares = np.sort(spectrum(Q) ** 2)[1:]  # the smallest is the zero that replaces the eigenvalue 1
         return float(np.sum((squares if combines_last else 1) / (1 - squares)) / n)
+    if sums_in(as_csr(W)) == "rows":  # the spread is that around the moving mean
+        Q = centre @ Q
     X = lyapunov(Q, centre)
     return float(np.trace(Q @ X @ Q.T if combines_last else X) / n)
 

@@ -142,6 +142,9 @@ def test_refusals(settings, knob):
         ({"local_steps": 20, "steps": 200, "measure_every": 50}, None),
         ({"local_steps": 10, "steps": 200}, None),
         ({"local_steps": 4, "steps": 7, "metrics": ["merging"]}, None),
+        ({"local_steps": 7, "seconds": 1, "network": "wan"}, "measure_every=7 also"),
+        ({"rounds": 2, "optimizer_state": "reset"}, "raise local_steps"),
+        ({"local_epochs": 5, "epochs": 5}, "rounds=1, or steps=20"),
         ({"local_steps": 4, "steps": 8}, None),
         ({"local_steps": 11, "steps": 10}, None),
         ({"local_steps": 4, "steps": 10, "algorithm": "ad_psgd"}, None),
@@ -326,6 +329,48 @@ def test_a_subclass_keeps_its_own_rounds_and_local_epochs(tmp_path):
     longer = dsgd.train(replace(run, steps=6), out=tmp_path, resume=True)
     assert (steps_of(tmp_path), longer.run.rounds, longer.run.local_steps) == (6, 7, 2)
     assert same_bits(dsgd.load(tmp_path), longer)
+
+
+@pytest.mark.slow
+def test_a_target_says_if_light_evaluations_have_left_out_its_column(tmp_path):
+    found = dsgd.sweep(small(rounds=2), seed=[0], out=tmp_path)
+    target = "test_accuracy_replicas_mean >= 0"
+    for tabulate in (partial(found.tabulate, target=target), partial(found.tabulate, f"round until {target}")):
+        with pytest.warns(UserWarning, match="only at the end.* use test_sample_accuracy_replicas_mean"):
+            tabulate()
+
+
+class WithProperty(Run):
+    rounds = property(lambda run: run.steps // run.local_steps)
+
+
+class WithAssignment(Run):
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        self.rounds = 2
+
+
+class WithForcedAssignment(Run):
+    def __init__(self, **settings):
+        super().__init__(**settings)
+        object.__setattr__(self, "rounds", 2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [WithProperty, WithAssignment, WithForcedAssignment])
+def test_a_subclass_keeps_rounds_that_are_no_field(tmp_path, kind):
+    run = kind(task=DATA, model="linear", n=2, steps=4, local_steps=2)
+    dsgd.train(run, out=tmp_path)
+    last = dsgd.train(replace(run, steps=6), out=tmp_path, resume=True).history[-1]
+    assert (run.rounds, last["step"], "round" in last) == (2, 6, False)
+
+
+@pytest.mark.slow
+def test_a_target_costs_rounds_only_in_runs_by_rounds(tmp_path):
+    custom = small(steps=2, metrics=[lambda module: {"round": 0.5}])
+    for name, run in {"by_rounds": small(rounds=2), "custom": custom}.items():
+        table = dsgd.sweep(run, seed=[0], out=tmp_path / name).tabulate(target=0.01)
+        assert ("rounds" in str(table)) == (name == "by_rounds")
 
 
 @pytest.mark.slow

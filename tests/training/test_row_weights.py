@@ -163,6 +163,7 @@ NEED_MORE = "gradient_tracking momentum_tracking extra exact_diffusion choco pus
         ({"gradient": {"name": "decor", "noise_std": 1, "edge_noise_std": 1}}, "edge noise cancels only"),
         ({"topology.schedule": "permuted"}, "topology.weights: got shard_size"),
         ({"topology.schedule": "random_matching"}, "topology.weights: got shard_size"),
+        ({"all_reduce": True, "links": "participation"}, "would not average the present nodes"),
         ({"n": 2000, "task.partition": "shards"}, "^task.partition"),
     ],
 )
@@ -211,7 +212,20 @@ def test_facts_that_need_both_sums_are_left_out():
     found = facts(path := Topology("path", 3, "uniform"))
     assert (found["sums"], found["slem"]) == ("rows", pytest.approx(0.5))
     assert {found["effective_neighbours"], *found["stationary_consensus"].values()} == {None}
-    with pytest.raises(UserError, match="columns do not sum to 1"):
-        stationary_consensus(path.matrix())
+    powers = [np.linalg.matrix_power(by_rows(PATH), age) for age in range(60)]  # each carries one step's noise
+    assert stationary_consensus(path.matrix()) == pytest.approx(np.var(powers, axis=1).sum(), abs=1e-12)
     centre = np.eye(3) - 1 / 3
     assert Permuted(path).spread_kept() == pytest.approx(np.sum((centre @ by_rows(PATH) @ centre) ** 2) / 2)
+
+
+@pytest.mark.parametrize("settings", [{"algorithm": "centralized"}, {"aggregation": "median"}])
+def test_unused_shard_sizes_get_a_warning(settings):
+    with pytest.warns(UserWarning, match="shard_size has no effect"):
+        check_mixing(skewed(**settings).with_settings(topology="complete"))
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:twins")
+def test_the_answer_of_the_equivalence_names_the_other_loss():
+    found = dsgd.equivalence(skewed(), seeds=1, points=1, examples=8, lr_factors=[])
+    assert "weighs the nodes' losses unequally" in found.answer

@@ -38,7 +38,8 @@ def with_targets(
     """
     others = [outcome(runs, name, percent) for name in measured if name not in SPENT]
     there = [column for column in COSTS.values() if any(column in row for rows in runs for row in rows)]
-    if all(any("round" in row for row in rows) for rows in runs):
+    # A custom metric's column of that name would come later in a row.
+    if all([*rows[0]][:2] == ["step", "round"] for rows in runs if rows) and any(runs):
         there.insert(0, "round")
     costs = [outcome(runs, name) for name in [name for name in measured if name in SPENT] or there]
     found = [*others]
@@ -116,6 +117,9 @@ def notes_on(cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], 
     level = f"{math.floor(100 * min(levels, default=0))} %{' or more' * (len({*levels}) > 1)}"
     notes = {
         f"A target counts from the first measurement at or beyond it{late}.": True,
+        "A column that is measured only at the end has the cost of the whole run, which is an upper limit.": any(
+            one.reached and one.before is None and one.row["step"] > 0 for one in arrivals
+        ),
         "Costs are medians over all runs, also those that miss the target.": bool(levels),
         f"Brackets are intervals of the median by ranks, which cover {level}.": bool(levels) and intervals,
         "≥: runs that end without reaching the target decide the median, so it is at least this.": any(

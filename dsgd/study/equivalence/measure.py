@@ -23,7 +23,7 @@ from dsgd.study.analysis.keys import Key, hashable
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import answer_of
-from dsgd.study.equivalence.assumptions import broken
+from dsgd.study.equivalence.assumptions import WEIGHTED_LOSS, broken
 from dsgd.study.equivalence.comparison_figure import comparison_of
 from dsgd.study.equivalence.cost import Cost, cost_of
 from dsgd.study.equivalence.curves import curves_of
@@ -383,7 +383,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     rate = f" {'Learning' if is_constant else 'Peak learning'} rate: {every[0].lr:g}." * (len(rates) == 1)
     sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
     return Found(
-        answer_of(every),
+        " ".join([answer_of(every), *texts.get(WEIGHTED_LOSS, ())]),
         f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)} {brackets_of(every)}",
         {name: " ".join(sentences) for name, sentences in texts.items() if name},
         arms,

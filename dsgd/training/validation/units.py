@@ -10,6 +10,7 @@ from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.recipe.torch_scheduler import warn_of_epochs
 from dsgd.training.run import Run
 from dsgd.training.settings.length import COPIED, LENGTHS
+from dsgd.training.settings.optimizer_state import RESET
 from dsgd.training.settings.rounds import has_pauses
 from dsgd.training.settings.run_subclasses import later_setting
 
@@ -24,6 +25,12 @@ def warn_of_units(run: Run) -> None:
     else:
         warn_of_epochs(scheduler, rounds, run.steps, "round")
         _warn_of_evaluations(run)
+    if run.optimizer_state == RESET and run.local_steps == 1:
+        warnings.warn(
+            "optimizer_state: got reset with rounds of one step, so the optimizer remembers nothing, such as momentum; "
+            "raise local_steps or local_epochs",
+            stacklevel=2,
+        )
 
 
 def _warn_of_drift(run: Run) -> None:
@@ -33,7 +40,8 @@ def _warn_of_drift(run: Run) -> None:
     if any(map(_accepts_drift, run.metrics)):
         return
     length = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
-    if length > run.steps:  # a run that never mixes trains its replicas apart on purpose
+    # A run that never mixes trains its replicas apart on purpose, unless the rounding of local epochs has done that.
+    if length > run.steps and later_setting(run, "local_epochs") is None:
         return
     if run.steps % length:
         _warn_of_last_round(run, length)
@@ -58,14 +66,17 @@ def _warn_of_sawtooth(run: Run, length: int) -> None:
 
 def _warn_of_last_round(run: Run, length: int) -> None:
     whole, extra = divmod(run.steps, length)
-    nearest = whole + 1 if 2 * extra >= length else whole
-    remedy = f"steps={nearest * length}"
-    if not has_pauses(run.topology):
-        remedy = f"rounds={nearest}, or {remedy}"
+    nearest = whole + 1 if 2 * extra >= length or not whole else whole
+    if whole and run.time_budget is not None:  # another length would spoil a comparison at equal times
+        remedy = f"measure_every={length} also evaluates after the last gossip, at step {whole * length}"
+    elif has_pauses(run.topology):
+        remedy = f"the nearest whole length is steps={nearest * length}"
+    else:
+        remedy = f"the nearest whole length is rounds={nearest}, or steps={nearest * length}"
     unit = next((name for name in LENGTHS if run._budgets.get(name)), "steps")
     warnings.warn(
         f"{unit}: the run ends inside a communication round, after {extra} of its {length} steps, so the final "
-        f"replicas lack their gossip and may score much lower; the nearest whole length is {remedy}",
+        f"replicas lack their gossip and may score much lower; {remedy}",
         stacklevel=2,
     )
 

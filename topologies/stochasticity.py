@@ -100,8 +100,8 @@ def _check_sums(csr: csr_array, line: str, axis: int, tolerance: float) -> None:
     worst = int(np.argmax(np.abs(sums - 1)))
     if abs(sums[worst] - 1) > tolerance:
         remedy = ": if the weights are rounded, give more digits" if abs(sums[worst] - 1) < NEARLY else ""
-        if line == "row" and not remedy:
-            remedy = ", or for each row alone"
+        if line == "row" and not (remedy and _is_near(csr, 0)):
+            remedy = f", or for each row alone{remedy}"
         if line == "column" and not remedy:
             remedy = ", or for push_sum in each column: W[i, j] is the fraction that j sends to i"
             remedy += "; its rows sum to 1, so you may mean its transpose" if _is_near(csr, 1) else ""

@@ -132,7 +132,8 @@ def _check_no_momentum(run: Settings, name: str) -> None:
 def _check_rows(run: Settings, name: str) -> None:
     if sums_of(run.topology) == "columns":
         got = f"got {name} with a W whose rows do not sum to 1, as that of a directed graph with unequal degrees"
-        raise KnobError("algorithm", f"{got}; expected push_sum, or an undirected or a regular graph")
+        wanted = "push_sum, or an undirected or a regular graph; for a given matrix, you may mean its transpose"
+        raise KnobError("algorithm", f"{got}; expected {wanted}")
 
 
 def _check_columns(run: Settings, name: str) -> None:

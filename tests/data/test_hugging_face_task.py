@@ -106,7 +106,8 @@ def test_a_single_split_other_columns_and_other_sizes():
     [
         ("size=null", "size: got none"),
         ("x=photo", "img, label, site"),
-        ("y=kind", "img, label, site"),
+        ("y=kind", "task.y: got 'kind'; expected one of img, label, site"),
+        ("path=toy/train.parquet", "the folder of this file"),
         ("test=dev", "train, test"),
         ("config=other", "'other' not found"),
         ("revision=main", "revision: got"),

@@ -75,7 +75,7 @@ def test_steps_follow_from_rounds_and_local_epochs(settings, local_steps):
     assert (run.local_steps, run.steps, run.measure_every) == (local_steps, 6 * local_steps, local_steps)
     assert "task" in settings or dsgd.load_config(run.describe()) == run
     (line,) = workloads([run, replace(run, seed=1)])
-    assert f"{run.steps} steps" in line
+    assert f" steps={run.steps} " in line
     assert (f"local_steps={local_steps} " in line) == ("local_epochs" in settings)
 
 
@@ -145,6 +145,8 @@ def test_refusals(settings, knob):
         ({"local_steps": 7, "seconds": 1, "network": "wan"}, "measure_every=7 also"),
         ({"rounds": 2, "optimizer_state": "reset"}, "raise local_steps"),
         ({"local_epochs": 5, "epochs": 5}, "rounds=1, or steps=20"),
+        ({"local_steps": 4, "rounds": 5, "measure_every": 1}, "measure_every=4 evaluates every round"),
+        ({"steps": 5, "gossip": {"name": "adaptive", "start": 5}}, "only 5 steps"),
         ({"local_steps": 4, "steps": 8}, None),
         ({"local_steps": 11, "steps": 10}, None),
         ({"local_steps": 4, "steps": 10, "algorithm": "ad_psgd"}, None),

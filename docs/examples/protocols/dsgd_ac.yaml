@@ -16,7 +16,7 @@ precision: bf16
 n: 8
 topology: one_peer_ring
 algorithm: consensus
-gossip: {name: adaptive, power: 3, start: 3907}  # the steps of the warm-up
+gossip: {name: adaptive, power: 3, start: 3907}  # the steps of the warm-up; rescale them with n, batch_size and the data
 optimizer: {name: sgd, momentum: 0.9, weight_decay: 0.0005, decay: weights}
 learning_rate: {name: cosine, lr: 0.1, warmup_epochs: 10, floor: 0.1}
 batch_size: 16

@@ -24,6 +24,8 @@ _SWITCH = threading.Lock()  # threads share the libraries' offline mode
 def open_splits(path: str, config: str | None, revision: str | None, download: bool) -> Any:
     """Return the splits of a data set. Raise FileNotFoundError if it is missing, ValueError if it cannot be read."""
     folder = Path(path).expanduser().absolute()
+    if folder.is_file():
+        raise bad_value("path", path, "the folder of this file")
     if not (folder.is_dir() or NAME.fullmatch(path)):
         raise bad_value("path", path, "an existing folder, or a name on the Hub such as uoft-cs/cifar10")
     if folder.is_dir() and revision:

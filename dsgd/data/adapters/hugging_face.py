@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import InitVar, dataclass, replace
 from functools import lru_cache
 from itertools import islice
@@ -21,6 +21,7 @@ from dsgd.data.conversion.labels import Kind
 from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
 from dsgd.data.examples import DataSet, Pixels
+from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version
 
@@ -80,6 +81,7 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
     splits, notes = _two_splits(spec)
     images = [name for name, kind in splits[spec.train].features.items() if type(kind).__name__ == "Image"]
     x = spec.x or (images[0] if len(images) == 1 else USUAL_X)
+    _check_default_columns(spec, splits, images)
     if x in images:
         splits = _with_uniform_images(splits, str(x), spec)
     elif spec.size:
@@ -88,6 +90,17 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
     data = from_hugging_face(splits, x, spec.y, train=spec.train, test=spec.test, labels=spec.labels).load()
     data = replace(data, description=replace(data.description, notes=(*data.description.notes, *notes)))
     return _standardise(data) if x in images else data
+
+
+def _check_default_columns(spec: HuggingFace, splits: Mapping[str, Any], images: Sequence[str]) -> None:
+    """Name the parameter to set if a default does not fit. Tokenised texts need neither column."""
+    columns = splits[spec.train].column_names
+    if IDS in columns:
+        return
+    if spec.x is None and len(images) != 1 and USUAL_X not in columns:
+        raise bad_value("x", None, f"one or a list of {', '.join(columns)}; tokenise raw text first")
+    if spec.y not in columns and spec.labels != "next_token":
+        raise bad_value("y", spec.y, f"one of {', '.join(columns)}")
 
 
 def _two_splits(spec: HuggingFace) -> tuple[dict[str, Any], list[str]]:

@@ -92,7 +92,7 @@ def read_batches(paths: Sequence[Path], number: int, sizes: Mapping[str, int]) -
 
 
 def _read_pickle(path: Path, number: int, size: int) -> Pixels:
-    remedy = f"delete it, and {REMEDY}"
+    remedy = f"delete its folder, and {REMEDY}"
     with path.open("rb") as file:
         content = file.read(2 * size)  # a batch is 1 % longer than its records
     try:

@@ -102,7 +102,7 @@ def converted(
 
 def unlabelled(split: str) -> InputError:
     """Return the refusal of a test split whose labels are kept secret."""
-    wanted = "a split with labels, such as test='validation' in from_hugging_face"
+    wanted = "a split with labels, such as test='validation' in from_hugging_face, or task.test=validation"
     return InputError(f"{split}: got -1 for every label, as the test splits of GLUE have; expected {wanted}")
 
 

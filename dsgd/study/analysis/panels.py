@@ -88,6 +88,8 @@ def few_points(parts: Sequence[Panel]) -> str:
     """Return the remedy if the runs were evaluated too rarely for curves; otherwise an empty text."""
     most = max((len(curve.x) for part in parts for curve in part.series), default=0)
     text = f"the curves have only {most} point{'s' * (most > 1)}; for more, train with a smaller measure_every"
+    if most == 1:
+        text += ", or with 'metrics=[{name: accuracy, light: false}]' if light evaluations have left the column out"
     return text * (0 < most < FEW_POINTS)
 
 

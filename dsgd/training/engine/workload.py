@@ -47,7 +47,7 @@ def _rounds(run: Run) -> dict[str, str]:
         source = f"local_epochs={local_epochs} at batch_size={run.batch_size}"
         phrases.append(f"local_steps={run.local_steps} on each of {run.topology.n} nodes for {source}")
     if rounds := later_setting(run, "rounds"):
-        phrases.append(f"{run.steps:,} steps for rounds={rounds}")
+        phrases.append(f"steps={run.steps} for rounds={rounds}")
     return {"rounds": "; ".join(phrases)} if phrases else {}
 
 

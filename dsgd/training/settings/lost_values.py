@@ -1,9 +1,9 @@
-"""Warn if a component that is replaced as a whole takes n, the weight rule, the partition or the rate with it."""
+"""Warn if a component that is replaced as a whole takes chosen values with it, such as n or the partition."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import networkx as nx
@@ -21,6 +21,7 @@ from dsgd.training.settings.registry import name_of
 from topologies.formats.files import is_file_name
 
 DEFAULTS = {"n": DEFAULT.n, "topology.weights": DEFAULT.weights, "task.partition": "iid", "lr": Constant.lr}
+NO_PARAMETERS = ("name", "graph", "sha256", "n", "weights", "lr")  # they name a component, or are among those four
 
 
 def stated_values(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -66,6 +67,35 @@ def warn_of_overrides(content: Mapping[str, Any], overridden: Mapping[str, Any],
             remedy += " and its parameters"
         sentence = f"{key}: an override has reset it from {value} to {DEFAULTS[key]}; {remedy} to keep it"
         warnings.warn(cut(one_line(sentence)), stacklevel=1)
+    for key, old, new in _lost_parameters(content, overridden, run):
+        sentence = f"{key}: an override has reset it from {old} to {new}; set it again to keep it"
+        warnings.warn(cut(one_line(sentence)), stacklevel=1)
+
+
+def _lost_parameters(
+    content: Mapping[str, Any], overridden: Mapping[str, Any], run: Any
+) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the file's other parameters that the replacing components have too, with the old value and the default."""
+    stated = _leaves(overridden)
+    # A parameter may be stated under another path, as a schedule's in the place of the graph.
+    stated_names = {(path[0], path[-1]) for path in stated}
+    for path, old in _leaves(content).items():
+        is_parameter = len(path) > 1 and path[-1] not in NO_PARAMETERS
+        is_bare_number = isinstance(stated.get(path[:-1]), int | float)
+        if not is_parameter or is_bare_number or (path[0], path[-1]) in stated_names:
+            continue
+        new = _leaves(run.describe()).get(path, old)
+        if new != old:
+            yield ".".join(path), old, new
+
+
+def _leaves(value: Any, path: tuple[str, ...] = ()) -> dict[tuple[str, ...], Any]:
+    if not isinstance(value, Mapping):
+        return {path: value}
+    leaves: dict[tuple[str, ...], Any] = {}
+    for key, item in value.items():
+        leaves |= _leaves(item, (*path, str(key)))
+    return leaves
 
 
 def _lost(old: Mapping[str, Any], stated: Mapping[str, Any], run: Any) -> dict[str, Any]:

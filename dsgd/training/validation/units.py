@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 
+from dsgd.gossip.strategies import Adaptive
 from dsgd.metrics import Accuracy, Merging, Metric
 from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.recipe.torch_scheduler import warn_of_epochs
@@ -25,6 +26,9 @@ def warn_of_units(run: Run) -> None:
     else:
         warn_of_epochs(scheduler, rounds, run.steps, "round")
         _warn_of_evaluations(run)
+    if isinstance(run.gossip, Adaptive) and run.gossip.start >= run.steps:
+        effect = f"adaptive gossip has no effect, since the run has only {run.steps} steps"
+        warnings.warn(f"gossip.start: got {run.gossip.start}; {effect}", stacklevel=2)
     if run.optimizer_state == RESET and run.local_steps == 1:
         warnings.warn(
             "optimizer_state: got reset with rounds of one step, so the optimizer remembers nothing, such as momentum; "
@@ -83,9 +87,10 @@ def _warn_of_last_round(run: Run, length: int) -> None:
 
 def _warn_of_evaluations(run: Run) -> None:
     every = run.measure_every
-    if 1 < every < run.steps and every % run.local_steps:
+    if every < run.steps and every % run.local_steps:
+        interval = f"{every} rounds" if every > 1 else "round"
         warnings.warn(
             f"measure_every: got {every}, which counts steps, so evaluations fall inside the rounds of "
-            f"{run.local_steps} steps; measure_every={every * run.local_steps} evaluates every {every} rounds",
+            f"{run.local_steps} steps; measure_every={every * run.local_steps} evaluates every {interval}",
             stacklevel=2,
         )

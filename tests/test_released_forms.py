@@ -6,6 +6,7 @@ from dataclasses import astuple, dataclass, replace
 import networkx as nx
 import numpy as np
 import pytest
+from torch import nn
 
 import dsgd
 from dsgd.algorithms import AdaptThenCombine
@@ -211,3 +212,18 @@ def test_a_folder_does_not_get_the_built_in_of_its_custom_name(dsgd_command, mon
     if key == "topology":
         with pytest.raises(ValueError, match="custom"):
             loaded.mixing_matrix()
+
+
+@dsgd.models.from_torch
+def mlp(shape, classes):
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, classes))
+
+
+class OwnTask(dsgd.Task):
+    pass
+
+
+@pytest.mark.slow
+def test_a_given_model_and_a_subclass_of_task_are_no_namesakes(tmp_path):
+    dsgd.train(dsgd.Run(task=OwnTask(), model=mlp(), n=2, steps=1), out=tmp_path)
+    assert dsgd.load(tmp_path, model=mlp()).run.model == mlp()

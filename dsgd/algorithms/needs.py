@@ -14,7 +14,7 @@ import numpy as np
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.gossip.strategies import Gossip, Once, Partial, Repeated, is_planned
-from topologies import Mean, MixingMatrix, sums_of
+from topologies import Explicit, Mean, MixingMatrix, sums_of
 from topologies.eigenvalues import DENSE, is_symmetric, most_negative_eigenvalue
 from topologies.schedules import Schedule, gossips, mixing
 from topologies.sums import has_row_weights
@@ -132,7 +132,9 @@ def _check_no_momentum(run: Settings, name: str) -> None:
 def _check_rows(run: Settings, name: str) -> None:
     if sums_of(run.topology) == "columns":
         got = f"got {name} with a W whose rows do not sum to 1, as that of a directed graph with unequal degrees"
-        wanted = "push_sum, or an undirected or a regular graph; for a given matrix, you may mean its transpose"
+        wanted = "push_sum, or an undirected or a regular graph"
+        if isinstance(run.topology, Explicit):
+            wanted += "; for a given matrix, you may mean its transpose"
         raise KnobError("algorithm", f"{got}; expected {wanted}")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 from dsgd.config import changes
@@ -18,25 +17,32 @@ from dsgd.training.settings.parts import plain
 from dsgd.training.task import without_downloads
 
 
-def split_download(words: Sequence[str]) -> tuple[bool, list[str]]:
+def split_download(words: Sequence[str], keys: Sequence[str] = (DOWNLOAD,)) -> tuple[bool, list[str]]:
     """Return the value of `task.download`, which decides no result, and the other overrides."""
     download, others = False, []
     for word in words:
-        if key_of(word) == DOWNLOAD:
-            download = plain(bool, read_text(word.partition("=")[2], DOWNLOAD, DOWNLOAD), DOWNLOAD)
+        if (key := key_of(word)) in keys:
+            download = plain(bool, read_text(word.partition("=")[2], key, key), key)
         else:
             others.append(word)
     return download, others
 
 
 def split_study_download(settings: Any, words: Sequence[str]) -> tuple[bool, list[str]]:
-    """Split a study's overrides likewise, unless its own setting `task` has such a parameter or key."""
-    if DOWNLOAD in map(key_of, words):
-        with suppress(ConfigError):
-            task = changes(settings, words)["task"]
-            if isinstance(task, Mapping) or has_own_download(type(task)):
-                return False, [*words]
-    return split_download(words)
+    """Split a study's overrides likewise. Most studies call their data set `data`, so `data.download` counts too."""
+    keys = [f"{name}.download" for name in ("task", "data") if not _is_own(settings, name, words)]
+    return split_download(words, keys)
+
+
+def _is_own(settings: Any, name: str, words: Sequence[str]) -> bool:
+    """True if the words set an ordinary parameter or key `download` in this setting of a study."""
+    if f"{name}.download" not in map(key_of, words):
+        return False
+    try:
+        value = changes(settings, words)[name]
+    except ConfigError:
+        return False
+    return isinstance(value, Mapping) or has_own_download(type(value))
 
 
 def refuse_swept_download(typed: TypedSettings) -> None:

@@ -7,7 +7,8 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 SETTING = "task.download"
-DATA_KEYS = ("task", "source", "data", "alike", "split")  # the parameters of built-in components that hold a data set
+# The parameters of built-in components that hold data sets.
+DATA_KEYS = ("task", "source", "data", "alike", "split", "others")
 REMEDY = f"add {SETTING}=true (download=True in Python)"
 
 

@@ -192,7 +192,7 @@ class StudyJob:
         """Return the job of a changed preset. Without `changes`, they are read from the words."""
         from dsgd import config
         from dsgd.config.download import split_study_download
-        from dsgd.data.download import with_download
+        from dsgd.data.download import may_download, with_download
 
         preset, settings = settings_of(study, preset, seed)
         download, words = split_study_download(settings, words)
@@ -201,6 +201,7 @@ class StudyJob:
         known = [field.name for field in fields(settings)]
         if unknown := [name for name in changes if name not in known]:
             raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
+        download = download or may_download([settings, *changes.values()])
         if download:  # first, since settings may load their data to check themselves
             settings = with_download(settings)
             changes = {name: with_download(value) for name, value in changes.items()}

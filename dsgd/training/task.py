@@ -83,7 +83,7 @@ def with_rule(task: Task, legacy: bool) -> Task:
 def without_downloads(settings: Any, key: str = "") -> Any:
     """Return a configuration without the permission to download. A custom task keeps its own parameter of that name."""
     if isinstance(settings, list):
-        return [without_downloads(item) for item in settings]
+        return [without_downloads(item, key) for item in settings]
     if not isinstance(settings, Mapping):
         return settings
     kept = {name: without_downloads(value, name) for name, value in settings.items()}

@@ -21,7 +21,7 @@ from dsgd.errors import InputError
 from dsgd.introspection.digests import read
 from dsgd.recording.identity import code_parts
 from dsgd.study.discovery import find_study, study_files, study_folder
-from dsgd.study.runner import StudyJob
+from dsgd.study.runner import StudyJob, conduct
 from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.settings.parts import type_hints
 from dsgd.training.settings.registry import PARTS
@@ -145,14 +145,25 @@ def test_no_digest_has_the_permission():
 def test_changed_parameters_keep_the_permission():
     run = dsgd.Run(task=Cifar10(download=True))
     assert may_download(run.with_settings(**{"task.train_size": 9}).task)
+    assert may_download(dsgd.Run().with_settings(task=Mnist(download=True), **{"task.train_size": 9}).task)
     assert not may_download(run.with_settings(**{"task.download": False}).task)
+    noisy = run.with_settings(task={"name": "label_noise", "share": 0.1, "source": {"train_size": 9}})
+    assert may_download(noisy.task)
+    assert not may_download(noisy.with_settings(**{"task.source.download": False}).task)
+
+
+@pytest.mark.parametrize("word", [DOWNLOAD, "data.download=true", "data={name: cifar10, download: true}"])
+def test_a_study_keeps_its_data_with_any_form_of_the_permission(word):
+    job = StudyJob.of(find_study("global_merging"), "paper", None, [word])
+    assert (job.download, job.settings.data) == (True, Cifar10())
 
 
 def test_stored_settings_lose_the_permission_of_data_sets_only():
     permitted, plain = {"name": "text", "download": True}, {"name": "text"}
-    keys = {name for kind in PARTS for name, hint in type_hints(kind).items() if hint is dsgd.data.DataSource}
+    keys = {name for kind in PARTS for name, hint in type_hints(kind).items() if "DataSource" in str(hint)}
     given = {"model": permitted, "task": permitted | dict.fromkeys(keys, permitted)}
     assert without_downloads(given) == {"model": permitted, "task": plain | dict.fromkeys(keys, plain)}
+    assert without_downloads({"metrics": [{"others": [permitted]}]}) == {"metrics": [{"others": [plain]}]}
 
 
 @pytest.mark.parametrize(
@@ -304,10 +315,7 @@ def test_no_preset_of_a_study_misses_its_data(archive_server, monkeypatch, name)
     for preset, settings in study.presets.items():
         if "Cifar" in repr(settings) or "Mnist" in repr(settings):
             with pytest.raises(Downloading):
-                [
-                    run.task.data.load()
-                    for run in study.runs(StudyJob.of(study, preset, None, [DOWNLOAD]).settings).values()
-                ]
+                conduct(study, preset=preset, words=[DOWNLOAD], workers=1)
 
 
 def test_the_name_of_a_split_is_not_taken_for_data():

@@ -4,6 +4,7 @@ import warnings
 from copy import deepcopy
 from dataclasses import dataclass, make_dataclass, replace
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -350,12 +351,22 @@ class WithAssignment(Run):
     def __init__(self, **settings):
         super().__init__(**settings)
         self.rounds = 2
+        object.__setattr__(self, "tag", "other")
 
 
 class WithForcedAssignment(Run):
-    def __init__(self, **settings):
-        super().__init__(**settings)
+    def __post_init__(self):
+        super().__post_init__()
         object.__setattr__(self, "rounds", 2)
+
+
+def test_a_subclass_may_pass_rounds_on():
+    class ByRounds(Run):
+        def __init__(self, options):
+            options.rounds = 3
+            super().__init__(rounds=options.rounds, local_steps=2)
+
+    assert ByRounds(SimpleNamespace()).steps == 6
 
 
 @pytest.mark.slow

@@ -10,12 +10,17 @@ from dsgd.recording.stored.evidence import Evidence
 from dsgd.training.settings.registry import KINDS, OURS
 
 
-def namesakes(evidence: Evidence) -> dict[str, str]:
-    """Return the settings that would get another component than they were trained with, each with the reason."""
+def namesakes(evidence: Evidence, supplied: Collection[str] = ()) -> dict[str, str]:
+    """Return the settings that would get another component than they were trained with, each with the reason.
+
+    `supplied` names the objects that the user has given: model, loss or data.
+    """
     reasons = {}
     for place in evidence.identity.parts:
         kind, keys = _kind_and_keys(place)
-        if kind not in KINDS:
+        if kind not in KINDS or place == "task":  # a subclass of Task is stored by the name of its data
+            continue
+        if place.removeprefix("task.").partition(".")[0] in supplied:
             continue
         name = _name_at(evidence.config, keys)
         component = KINDS[kind].table.get(name)

@@ -133,7 +133,7 @@ def rebuild_run(path: Path, code: UserCode | None = None, warns: bool = True) ->
     config = stored_settings(path, evidence.config)
     settings = {name: value for name, value in config.items() if name not in BESIDE_RUN}
     settings = settings | bind_code(code, config) if code else _with_original_files(path, settings)
-    missing = namesakes(evidence)
+    missing = namesakes(evidence, code.objects if code else ())
     if code and "data" in code.objects:
         settings["task"] = _trained_task(evidence, candidate_tasks(code, config["task"]))
         if settings["task"] is None:

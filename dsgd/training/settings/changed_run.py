@@ -11,7 +11,6 @@ from typing import Any
 
 from dsgd.data import PARTITIONS, Iid
 from dsgd.data.adapters.custom import Own
-from dsgd.data.download import may_download, with_download
 from dsgd.data.representatives import source_of
 from dsgd.data.returned import is_data_mapping
 from dsgd.errors import KnobError
@@ -154,8 +153,6 @@ def _change_task(old: Task | None, given: Any) -> Any:
     if has_clients and "partition" not in given and not isinstance(task.partition, Iid):
         kept = f"the run's partition {name_of(task.partition)} pools these clients' data and splits them anew"
         warnings.warn(f"task: {kept}; pass dsgd.Task(data) to keep each client's own", stacklevel=2)
-    if task.data is not old.data and may_download(old.data) and not given.keys() & {"name", "download"}:
-        task = with_download(task)
     task = replace(old, data=task.data, partition=task.partition)
     return with_rule(task, legacy=True) if has_legacy_rule(old) and task.data is old.data else task
 

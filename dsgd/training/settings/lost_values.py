@@ -9,7 +9,7 @@ from typing import Any
 import networkx as nx
 
 from dsgd.errors import cut, one_line
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.recipe.learning_rates import WARMUP_LENGTHS, Constant
 from dsgd.training.settings.changed_run import is_whole_task, rate_and_warmup
 from dsgd.training.settings.changed_topology import topology_mapping
 from dsgd.training.settings.length import COPIED, Defaulted
@@ -79,6 +79,10 @@ def _lost_parameters(
     stated = _leaves(overridden)
     # A parameter may be stated under another path, as a schedule's in the place of the graph.
     stated_names = {(path[0], path[-1]) for path in stated}
+    for alternatives in (WARMUP_LENGTHS, ("milestones", "milestone_epochs")):
+        names = {("learning_rate", name) for name in alternatives}
+        if names & stated_names:
+            stated_names |= names
     for path, old in _leaves(content).items():
         is_parameter = len(path) > 1 and path[-1] not in NO_PARAMETERS
         is_bare_number = isinstance(stated.get(path[:-1]), int | float)

@@ -7,6 +7,7 @@ from dataclasses import Field, fields, is_dataclass, replace
 from functools import partial
 from typing import Any
 
+from dsgd.data.download import Downloadable, may_download
 from dsgd.errors import KnobError
 from dsgd.models.own import Own as OwnModel
 from dsgd.training.recipe.lr_scaling import LrScaling
@@ -77,6 +78,8 @@ def change_part(old: Any, given: Any, path: str) -> Any:
         raise KnobError(f"{path}.{min(changes)}", f"got it for a list; expected {path} as a whole")
 
     mapping = mapping_of(old)
+    if isinstance(old, Downloadable) and type(old) in PARTS and may_download(old):
+        mapping["download"] = True
     if callable(function := changes.get("name", mapping.get("name"))) and not is_dataclass(type(function)):
         return _change_object(function, without(_merge(mapping, changes), "name"), path)
     for key, value in changes.items():

@@ -61,22 +61,34 @@ def keep_attributes(kind: type[Any]) -> None:
 
 
 def _declare_assigned(kind: Any) -> None:
-    """Make `rounds` and `local_epochs` attributes of a subclass whose `__init__` assigns them, as dsgd 0.5 allowed."""
-    constructor = vars(kind).get("__init__")
-    if not isfunction(constructor):
+    """Make `rounds` and `local_epochs` attributes of a subclass that assigns them to itself, as dsgd 0.5 allowed."""
+    if "__dataclass_params__" in vars(kind):  # `slots=True` creates a class again, with a generated constructor
         return
-    assigned = {step.argval for step in get_instructions(constructor) if step.opname == "STORE_ATTR"}
-    if "__setattr__" in constructor.__code__.co_names and "__dataclass_params__" not in vars(kind):
-        assigned.update(constructor.__code__.co_consts)
-    own = assigned & {"rounds", "local_epochs"}
-    if not own:
-        return
+    assigned, forced = _assignments(kind)
+    own = (assigned | forced) & {"rounds", "local_epochs"}
+    for name in own - {*vars(kind), *get_annotations(kind)}:
+        setattr(kind, name, None)
     inherited = kind.__setattr__
 
     def assign(run: object, name: str, value: object) -> None:
         (object.__setattr__ if name in own else inherited)(run, name, value)
 
-    for name in own - vars(kind).keys():
-        setattr(kind, name, None)
-    if "__setattr__" not in constructor.__code__.co_names:  # a frozen dataclass must not have its own
+    if own & assigned:  # `Run` refuses to assign its fields
         kind.__setattr__ = assign
+
+
+def _assignments(kind: type[Any]) -> tuple[set[str], set[str]]:
+    """Return the names in `self.NAME = ...` of a class's constructors, and those in `__setattr__(self, NAME, ...)`."""
+    assigned, forced = set[str](), set[str]()
+    for method in map(vars(kind).get, ("__init__", "__post_init__")):
+        if not isfunction(method):
+            continue
+        steps = [*get_instructions(method)]
+        for call, owner, step in zip(steps, steps[1:], steps[2:], strict=False):
+            if owner.argrepr.rpartition(" ")[2] != "self":  # since Python 3.13 one instruction may load two names
+                continue
+            if step.opname == "STORE_ATTR":
+                assigned.add(step.argval)
+            elif step.opname == "LOAD_CONST" and call.argval == "__setattr__":
+                forced.add(step.argval)
+    return assigned, forced

@@ -88,7 +88,8 @@ CONDA_newest := python=$(lastword $(PYTHONS))
 PYPI_oldest := 'torch==2.6.*'
 PYPI_newest := --upgrade
 # Tests of code that reads bytecode and annotations, which change with Python's version.
-VERSION_TESTS := tests/models/test_identity.py tests/environments/test_annotations.py
+VERSION_TESTS := tests/models/test_identity.py tests/environments/test_annotations.py \
+	tests/training/test_rounds.py::test_a_subclass_keeps_rounds_that_are_no_field
 .PHONY: environment-oldest environment-newest
 
 environments:

@@ -9,8 +9,8 @@ from dsgd.config import changes
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import key_of
 from dsgd.config.typed_settings import TypedSettings
+from dsgd.data.download import DATA_KEYS, has_own_download
 from dsgd.data.download import SETTING as DOWNLOAD
-from dsgd.data.download import has_own_download
 from dsgd.errors import ConfigError
 from dsgd.storage.safe_yaml import read_text
 from dsgd.training.settings.parts import plain
@@ -61,7 +61,8 @@ def fixed_settings(typed: TypedSettings) -> dict[str, Any]:
     """Return the settings that are not swept, as they would be typed without `task.download`."""
     words = typed.sweep.fixed()
     if _sets_download(typed):
-        words = [word for word in words if not key_of(word).endswith(".download")]
+        permissions = tuple(f"{key}.download" for key in DATA_KEYS)  # network.download is a bandwidth
+        words = [word for word in words if not key_of(word).endswith(permissions)]
     given, _ = with_overrides(typed.content, words)
     settings = without_downloads(given)
     if settings.get("task") != given.get("task") and [*settings["task"]] == ["name"]:

@@ -20,6 +20,10 @@ class Downloadable:
 
     _may_download = False
 
+    def _permit(self, download: bool) -> None:
+        if download:  # otherwise an instance has the attributes, and so the digest, that it had in dsgd 0.5
+            object.__setattr__(self, "_may_download", True)
+
 
 def has_own_download(kind: Any) -> bool:
     """True for a user's class with a field `download`, which is an ordinary parameter."""

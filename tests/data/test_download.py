@@ -170,6 +170,7 @@ def test_stored_settings_lose_the_permission_of_data_sets_only():
     ("content", "words", "plain"),
     [
         ({}, ["task=mnist", DOWNLOAD], ["task=mnist"]),
+        ({}, ["task=mnist", "network.download=1MB/s", DOWNLOAD], ["task=mnist", "network.download=1MB/s"]),
         ({}, ["task=mnist,cifar10", DOWNLOAD], ["task=mnist,cifar10"]),
         ({"task": {"name": "mnist", "download": True}}, [], ["task=mnist"]),
     ],

@@ -60,7 +60,7 @@ class HuggingFace(Downloadable):
     download: InitVar[bool] = False
 
     def __post_init__(self, download: bool) -> None:
-        object.__setattr__(self, "_may_download", download)
+        self._permit(download)
         object.__setattr__(self, "path", str(self.path))
         if isinstance(self.x, list):
             object.__setattr__(self, "x", tuple(self.x))

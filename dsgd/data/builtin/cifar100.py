@@ -44,7 +44,8 @@ class Cifar100(Downloadable):
     def __init__(
         self, train_size: int | None = None, labels: Literal["fine", "coarse"] = "fine", *, download: bool = False
     ) -> None:
-        vars(self).update(train_size=train_size, labels=labels, _may_download=download)
+        vars(self).update(train_size=train_size, labels=labels)
+        self._permit(download)
         self.__post_init__()
 
     def __post_init__(self) -> None:

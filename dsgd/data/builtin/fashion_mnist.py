@@ -39,7 +39,8 @@ class FashionMnist(Downloadable):
     _order = SHUFFLED
 
     def __init__(self, train_size: int | None = None, *, download: bool = False) -> None:
-        vars(self).update(train_size=train_size, _may_download=download)
+        vars(self).update(train_size=train_size)
+        self._permit(download)
         self.__post_init__()
 
     def __post_init__(self) -> None:

@@ -117,7 +117,7 @@ def notes_on(cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], 
     level = f"{math.floor(100 * min(levels, default=0))} %{' or more' * (len({*levels}) > 1)}"
     notes = {
         f"A target counts from the first measurement at or beyond it{late}.": True,
-        "A column that is measured only at the end has the cost of the whole run, which is an upper limit.": any(
+        "Where the column's first measurement has reached the target, the cost is only an upper limit.": any(
             one.reached and one.before is None and one.row["step"] > 0 for one in arrivals
         ),
         "Costs are medians over all runs, also those that miss the target.": bool(levels),

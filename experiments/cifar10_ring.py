@@ -79,7 +79,18 @@ class Settings:
 
 presets = {
     "smoke": Settings(
-        1, 1, 1, Digits(100, 20), 32, n=2, alphas=(10.0, 0.1), batch_size=8, epochs=2, warmup_epochs=1, lrs=(0.1, 0.2)
+        1,
+        1,
+        1,
+        Digits(100, 20),
+        32,
+        n=2,
+        alphas=(10.0, 0.1),
+        batch_size=8,
+        epochs=2,
+        warmup_epochs=1,
+        lrs=(0.1, 0.2),
+        equal_sizes=False,  # it tunes on three images, by which no rate qualifies on the equal shards
     ),
     "trial": Settings(1, 1, 1, HeldOut(FashionMnist(7000), 1000), 6000, epochs=2, warmup_epochs=1, lrs=(0.2,)),
     "standard": Settings(),

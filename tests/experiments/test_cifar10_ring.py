@@ -65,5 +65,5 @@ def test_only_the_published_task_is_held_against_the_published_numbers():
 
 
 def test_a_folder_of_an_earlier_release_resumes_with_its_partition(tmp_path):
-    job, _ = old_job(["dsgd", "study", "cifar10_ring", "--preset", "smoke", "--seed", "1"], tmp_path, None)
+    job, _ = old_job(["dsgd", "study", "cifar10_ring", "--preset", "standard", "--seed", "1"], tmp_path, None)
     assert job.settings.equal_sizes is False

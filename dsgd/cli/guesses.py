@@ -20,7 +20,7 @@ from dsgd.config import BESIDE_RUN, content_of, read
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import MOST_RUNS, read_sweep
 from dsgd.ensemble.process_state import filtered_warnings
-from dsgd.errors import ConfigError, one_line
+from dsgd.errors import LONGEST_SENTENCE, ConfigError, cut, one_line
 from dsgd.glossary import Row, closest, rows_for, same_word
 from dsgd.training.provenance.plugins import SETTINGS
 from dsgd.training.run import Run
@@ -70,9 +70,9 @@ def hint_lines(root: Any, typed: Sequence[str], error: str = "") -> list[str]:
             name, words = "resume", _resumed(words, _options(commands["resume"]))
             notes = ["dsgd resume takes the other settings from the folder."] if arguments.guessed else []
     corrected = [*name.split(), *words]
-    if _pieces(corrected) == _pieces(typed):
+    if _pieces(corrected) == _pieces(typed) or any(len(word) > LONGEST_SENTENCE for word in corrected):
         return []
-    lines = (f"Did you mean: {shlex.join(['dsgd', *corrected])}", *dict.fromkeys(notes))
+    lines = (f"Did you mean: {shlex.join(['dsgd', *corrected])}", *map(cut, dict.fromkeys(notes)))
     return [one_line(line) for line in lines if line]
 
 

@@ -225,6 +225,7 @@ def train(
     max_staleness: int | None = ...,
     rounds: int | None = ...,
     local_epochs: float | None = ...,
+    evaluation: Literal["auto", "full", "light"] = ...,
     n: int | None = ...,
     lr: float | None = ...,
 ) -> Result: ...
@@ -298,6 +299,7 @@ def sweep(
     max_staleness: _Swept[int | None] | range = ...,
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
+    evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -366,6 +368,7 @@ def sweep(
     max_staleness: _Swept[int | None] | range = ...,
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
+    evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -381,7 +384,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = EACH,
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = EACH,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -443,6 +446,7 @@ def tune(
     max_staleness: _Swept[int | None] | range = ...,
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
+    evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     n: _Swept[int | None] | range = ...,
 ) -> Tuned: ...
 @overload
@@ -540,6 +544,7 @@ def equivalence(
     max_staleness: _Swept[int | None] | range = ...,
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
+    evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Found: ...

@@ -3,7 +3,7 @@
 from typing import Any
 
 LENGTHS = ("steps", "epochs", "seconds", "rounds")
-OF_EVALUATION = ("measure_every", "snapshot_every", "metrics")
+OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation")
 OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
 OF_MESSAGES = ("links", "attack", "aggregation")
 CHOICES = {
@@ -14,6 +14,7 @@ CHOICES = {
     "precision": ("full", "tf32", "bf16"),
     "optimizer_state": ("local", "mix", "average", "mix_second_moments", "average_second_moments", "reset"),
     "fusion": ("auto", "always", "never"),
+    "evaluation": ("auto", "light", "full"),
 }
 # Settings that a stored configuration may lack, with the values that its run had.
 LATER_SETTINGS: dict[str, Any] = {
@@ -43,4 +44,5 @@ LATER_SETTINGS: dict[str, Any] = {
     "max_staleness": None,
     "rounds": None,
     "local_epochs": None,
+    "evaluation": "auto",
 }

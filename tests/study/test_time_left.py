@@ -13,9 +13,9 @@ from dsgd.errors import diverged
 from dsgd.gradients import GRADIENTS
 from dsgd.recording.display.progress import Together
 from dsgd.study.sweeps.placement import place
-from dsgd.study.sweeps.time_left import examples_a_step, gradients_a_step
 from dsgd.study.sweeps.trainer import KeptRuns
 from dsgd.training import Run
+from dsgd.training.engine.effort import examples_a_step, gradients_a_step
 from tests.helpers.waiting import Clock
 
 FIRST = Run(n=4, batch_size=2, steps=5)

@@ -1,7 +1,6 @@
 """Runs by epochs: their length, their copies, their schedules, what they measure, and their folders."""
 
 import pickle
-import re
 import warnings
 from dataclasses import dataclass, make_dataclass, replace
 from functools import partial
@@ -317,16 +316,9 @@ def test_a_run_by_steps_is_told_once_of_slow_measuring(length, step, measurement
         dsgd.train(run, observers=[Slow()], **more)
         said = [line for line in capsys.readouterr().err.splitlines() if "measuring has taken" in line]
         assert len(said) == told
-        assert all("75%" in line and "epochs" in line and "measure_every" in line for line in said)
+        assert all("75%" in line and 'evaluation="light"' in line and "measure_every" in line for line in said)
     dsgd.sweep([run], tmp_path / "sweep", progress=True)
     assert "measuring" not in capsys.readouterr().err
-
-
-def test_the_advice_keeps_the_metrics_of_the_user():
-    (advice,) = re.findall(r"metrics=\[.*\]", measuring_time._remedy(small(steps=5)))
-    in_shell, in_python = load_config({"task": "digits"}, [advice]), eval(f"dsgd.Run({advice})")
-    assert in_shell.metrics == in_python.metrics == (Consensus(), Accuracy(light=True))
-    assert "metrics=[" not in measuring_time._remedy(small(steps=5, metrics=["accuracy", "merging"]))
 
 
 def test_workers_that_start_again_do_not_repeat_their_advice():

@@ -38,7 +38,7 @@ NO_MODIFIERS = {
     "the arithmetic": "dtype micro_batch_size precision compile plain fusion deterministic",
     "the rounds": "rounds local_epochs",
     "the twins": "twins fair_twins borrow_preconditioner",
-    "the measurements": "metrics measure_every snapshot_every own_tests keep_best all_reduce network",
+    "the measurements": "metrics evaluation measure_every snapshot_every own_tests keep_best all_reduce network",
 }
 
 

@@ -9,7 +9,7 @@ from dsgd.backends.tracing import TRACING
 from dsgd.diagnosis import INITIAL_LOSS
 from dsgd.recording.display.console import say
 from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
-from dsgd.training.engine.evaluation.measuring_time import SLOW_MEASURING
+from dsgd.training.engine.evaluation.measuring_time import COSTLY_EVALUATION, SLOW_MEASURING
 from dsgd.training.engine.loop import NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.workload import workloads
 from dsgd.training.run import Run
@@ -26,7 +26,7 @@ def say_workload(runs: Iterable[Run]) -> None:
 
 
 def _say_advice(event: str, **details: object) -> None:
-    if event in (SLOW_MEASURING, NOT_KEPT, UNSTABLE, INITIAL_LOSS, TRACING):
+    if event in (COSTLY_EVALUATION, SLOW_MEASURING, NOT_KEPT, UNSTABLE, INITIAL_LOSS, TRACING):
         say(str(details["sentence"]))
 
 

@@ -213,6 +213,8 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     span, shorter_span = ((at.lr_max, at.lr_last * reads_last) for at in (run.when(0), short.when(0)))
     if span != shorter_span or any(run.when(t).lr != short.when(t).lr for t in steps):
         return "the learning rate schedule depends on the length of the run"
+    if run.measure_every != short.measure_every:
+        return "with evaluation=light, the steps of the evaluations depend on the length of a short run"
     if uses_baseline(run):
         return "the bands of spectral_sam depend on the length of the run"
     if reason := modifiers.fixes_length(run):

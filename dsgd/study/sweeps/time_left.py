@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.declarations import declared
+from dsgd.training.engine.effort import examples_a_step
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run
-
-FORWARD = 1 / 3  # of the time of a gradient
 
 
 class Remaining:
@@ -64,38 +59,3 @@ class Remaining:
         """Return the seconds left at the speed so far; None before any example is timed."""
         timed = self._done - self._untimed
         return (time.perf_counter() - self._began) / timed * self._left if timed else None
-
-
-def examples_a_step(run: Run) -> int:
-    """Return the examples of a step of all replicas and twins; each counts once for each gradient on it."""
-    from dsgd.training.settings.twins import gradient_of, is_fair
-    from dsgd.training.validation.fit import sampler_of
-
-    joint = run.topology.n * run.batch_size if isinstance(run.batch_size, int) else run.n
-    if not isinstance(run.batch_size, int):
-        with suppress(OSError, ValueError):  # the run will fail, and say why
-            joint = sum(map(sampler_of(run, run.task.data.load()).size_of, range(run.n)))
-    twins = [(gradient_of(twin) or run.gradient) if is_fair(twin, run.fair_twins) else twin for twin in run.twins]
-    return round(joint * sum(map(gradients_a_step, (run.gradient, *twins))))
-
-
-def gradients_a_step(method: object) -> float:
-    """Return the gradients that a method takes of a mini-batch, by the first formula of its `cost`.
-
-    That is a sum of products of numbers and parameters, such as "1 + 1/k", "3 samples" or "2 and 2 forward passes".
-    Any other text counts as one gradient.
-    """
-    from dsgd.gradients.gradient import GradientTraits
-
-    known = {knob.name: getattr(method, knob.name) for knob in fields(method)} if is_dataclass(method) else {}
-    known |= {"forward": FORWARD, "passes": 1}
-    formula = str(declared(GradientTraits, method).cost).replace(";", ",").partition(",")[0]
-    total = 0.0
-    try:
-        for term in formula.replace(" and ", "+").split("+"):
-            above, _, below = term.partition("/")
-            factors = (math.prod(float(known.get(word, word)) for word in side.split()) for side in (above, below))
-            total += next(factors) / next(factors)
-    except (ValueError, TypeError, ZeroDivisionError):
-        return 1.0
-    return total if 1 <= total < math.inf else 1.0

@@ -16,6 +16,7 @@ from typing import Any
 from dsgd.data import NoData
 from dsgd.errors import KnobError, bad_value
 from dsgd.metrics import Accuracy, Consensus, Metric, RunningLoss
+from dsgd.training.settings.run_subclasses import later_setting
 from dsgd.training.task import Task, mini_batches
 from topologies.arguments import about
 
@@ -31,6 +32,7 @@ BUDGETS = {  # each with the fields that follow from it
 LENGTHS = ("steps", "epochs", "seconds", "rounds")
 # Each is a number of steps, and the budgets that stand in its place. A new one replaces the others.
 ALTERNATIVES = (LENGTHS, ("local_steps", "local_epochs"))
+LIGHT_INTERVALS = 10  # the fewest between the evaluations of a run with evaluation=light
 DIGITS = 15  # of a float, at most
 
 
@@ -90,17 +92,50 @@ def local_steps_of(local_epochs: float, task: Task, n: int, batch_size: int | No
 
 def counted_fields(settings: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the fields that a run with these settings computes, unless they are given."""
-    return tuple(name for budget, names in BUDGETS.items() if settings.get(budget) is not None for name in names)
+    counted = tuple(name for budget, names in BUDGETS.items() if settings.get(budget) is not None for name in names)
+    return (*counted, "measure_every") if settings.get("evaluation") == "light" else counted
+
+
+def counted_in(run: Any) -> tuple[str, ...]:
+    """Return the `counted_fields` of a run."""
+    return counted_fields(run._budgets | {"evaluation": later_setting(run, "evaluation")})
+
+
+def counts_interval(run: Any) -> bool:
+    """True if the default of `measure_every` follows from the run's length. Its default metrics add running_loss."""
+    return "measure_every" in counted_in(run)
 
 
 def evaluates_lightly(run: Any) -> bool:
-    """True for a run by epochs or rounds, which by default is evaluated after each of them."""
-    return "measure_every" in counted_fields(run._budgets)
+    """True with `evaluation=light`, and by default for a run by epochs or rounds."""
+    return counts_interval(run) and later_setting(run, "evaluation") != "full"
+
+
+def counted_interval(run: Any, usual: int) -> int:
+    """Return the default of `measure_every` where it follows from the length. Runs by steps have the `usual` one."""
+    if later_setting(run, "rounds") is not None:
+        return int(run.local_steps)
+    if _evaluates_each_epoch(run):
+        return max(1, round(run.epoch.steps))
+    interval: int = max(1, run.steps // LIGHT_INTERVALS)
+    if run.epochs is None:
+        interval = min(interval, usual)
+    # Inside a communication round the replicas drift apart, and the curves would zigzag.
+    length: int = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
+    if length > run.steps:
+        return interval
+    return max(1, interval // length) * length
+
+
+def _evaluates_each_epoch(run: Any) -> bool:
+    if run.epochs is None:
+        return False
+    return bool(run.epochs >= LIGHT_INTERVALS or later_setting(run, "evaluation") != "light")
 
 
 def interval_ends(run: Any, every: int | None, step: int) -> bool:
     """True if a step ends an interval of `every` steps; for None one of the run's, which may be an epoch."""
-    if every is None and run.epochs is not None and "measure_every" in vars(run)[COPIED]:
+    if every is None and _evaluates_each_epoch(run) and "measure_every" in vars(run)[COPIED]:
         return bool(run.epoch.ends_with(step))
     steps: int = run.measure_every if every is None else every
     return steps > 0 and step % steps == 0

@@ -19,6 +19,8 @@ from dsgd.training.settings.registry import KINDS
 
 def _is_setting(spec: type[Any], name: str, value: object) -> bool:
     """True if a subclass has only changed the setting's default. A number does not tell, and is the subclass's."""
+    if name == "evaluation":  # a subclass's own may well be "light" or "full"
+        return False
     if name == "attack":
         traits = declared(AttackTraits, value)
         return hasattr(value, "attackers") and bool(traits.forge or traits.relabel)
@@ -61,11 +63,11 @@ def keep_attributes(kind: type[Any]) -> None:
 
 
 def _declare_assigned(kind: Any) -> None:
-    """Make `rounds` and `local_epochs` attributes of a subclass that assigns them to itself, as dsgd 0.5 allowed."""
+    """Make the settings of dsgd 0.6 attributes of a subclass that assigns them to itself, as dsgd 0.5 allowed."""
     if "__dataclass_params__" in vars(kind):  # `slots=True` creates a class again, with a generated constructor
         return
     assigned, forced = _assignments(kind)
-    own = (assigned | forced) & {"rounds", "local_epochs"}
+    own = (assigned | forced) & {"rounds", "local_epochs", "evaluation"}
     for name in own - {*vars(kind), *get_annotations(kind)}:
         setattr(kind, name, None)
     inherited = kind.__setattr__

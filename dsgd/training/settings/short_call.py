@@ -12,7 +12,7 @@ from dsgd.metrics.module_function import ModuleFunction
 from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.settings.changed_run import chosen_fields, rate_and_warmup
 from dsgd.training.settings.changed_topology import STATIC, topology_mapping
-from dsgd.training.settings.length import evaluates_lightly
+from dsgd.training.settings.length import counts_interval
 from dsgd.training.settings.parameters import is_default, mapping_of, parameters_of, without
 from dsgd.training.settings.parts import PLAIN
 from dsgd.training.settings.user_arguments import BoundData
@@ -30,7 +30,7 @@ def short_settings(run: Any) -> dict[str, str]:
     keywords: dict[str, Any] = {}
     for name, value in chosen_fields(run).items():
         declaration = run.__dataclass_fields__[name]
-        depends_on_length = name in ("measure_every", "metrics") and evaluates_lightly(run)
+        depends_on_length = name in ("measure_every", "metrics") and counts_interval(run)
         if not declaration.repr or (is_default(value, declaration) and not depends_on_length):
             continue
         if name == "task":

@@ -38,8 +38,8 @@ def _has_few_points(run: Run) -> bool:
     # A subclass with a generated `__init__` does not record its defaults.
     if "measure_every" not in vars(run).get(COPIED, ()):
         return False
-    if later_setting(run, "rounds") is not None:  # more points would lie inside rounds
-        return False
+    if later_setting(run, "rounds") is not None or later_setting(run, "evaluation") == "light":
+        return False  # more points would lie inside rounds
     if all(metric.every is not None for metric in run.metrics):
         return False
     return _points(run) < FEW_POINTS <= run.steps + 1

@@ -1,17 +1,42 @@
-"""Notice when a run by steps or rounds spends most of its time measuring, and say what helps."""
+"""Tell a run that spends most of its time on evaluations what helps.
+
+The examples of `accuracy` are counted before the first step. Other metrics can only be timed.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from dsgd.metrics import Accuracy, Consensus
+from dsgd.metrics import Accuracy
+from dsgd.training.engine.effort import FORWARD, Pace, evaluated_examples, evaluations_of, examples_a_step
 from dsgd.training.run import Run
-from dsgd.training.settings.length import evaluates_lightly
+from dsgd.training.settings.length import LIGHT_INTERVALS, evaluates_lightly
+
+if TYPE_CHECKING:
+    from torch import nn
 
 SLOW_MEASURING = "slow_measuring"  # the event
+COSTLY_EVALUATION = "costly_evaluation"  # the event before the first step
+LEAST_GUESSED_SECONDS = 10.0  # of all evaluations
 LEAST_SECONDS = 20.0  # of measuring; to save fewer is not worth a message
+
+
+def evaluation_advice(run: Run, module: nn.Module) -> str:
+    """Return a sentence if `accuracy` will take longer than the training, and a setting would shorten it."""
+    evaluated = evaluated_examples(run)
+    trained = run.steps * examples_a_step(run)
+    seconds = FORWARD * evaluated * Pace.of(module, run.task.data.load()).per_example
+    if FORWARD * evaluated <= trained or seconds < LEAST_GUESSED_SECONDS:
+        return ""
+    accuracies = [metric for metric in run.metrics if isinstance(metric, Accuracy)]
+    has_many_points = any(evaluations_of(metric, run) > 2 * LIGHT_INTERVALS for metric in accuracies)
+    if not has_many_points and not _may_be_lighter(run):
+        return ""
+    counts = f"its models will process {evaluated:,} examples, against {trained:,} in training"
+    return f"note: evaluation will take longer than training: {counts}; to shorten it, {_remedy(run)}"
 
 
 class MeasuringTime:
@@ -36,21 +61,17 @@ class MeasuringTime:
             self.tell(f"measuring has taken {share:.0%} of this run's time so far; to shorten it, {_remedy(self.run)}")
 
 
-def _lighter(run: Run) -> str:
-    """Say how accuracy becomes light. A whole list would drop the metrics and parameters that the user has chosen."""
-    if run.metrics == (Consensus(), Accuracy()):
-        # Python and the command line both read this spelling.
-        return 'say metrics=["consensus", {"name": "accuracy", "light": True}] (in a shell within single quotes)'
-    return "set accuracy's parameter light to true in metrics"
+def _may_be_lighter(run: Run) -> bool:
+    follows_run = any(isinstance(metric, Accuracy) and metric.light is None for metric in run.metrics)
+    return follows_run and not evaluates_lightly(run)
 
 
 def _remedy(run: Run) -> str:
     """Name the settings that would help this run."""
-    regular = [metric for metric in run.metrics if metric.every is None]
     remedies = []
-    if not evaluates_lightly(run) and any(isinstance(metric, Accuracy) and metric.light is None for metric in regular):
-        remedies += [f"give {'rounds' if run.local_steps > 1 else 'epochs'} in place of steps", _lighter(run)]
-    if regular:
+    if _may_be_lighter(run):
+        remedies.append('set evaluation="light"')  # Python and a shell both read this spelling
+    if any(metric.every is None for metric in run.metrics):
         remedies.append(f"raise measure_every from {run.measure_every}")
     if any(metric.every for metric in run.metrics):
         remedies.append("raise a metric's own every")

@@ -1,0 +1,137 @@
+"""Count the examples that a run passes through its models, and guess their time from shapes alone.
+
+A guess may be off by a factor of three. It decides advice and the number of a job's processes, never a result.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import dataclass, fields, is_dataclass
+from typing import TYPE_CHECKING
+
+from dsgd.algorithms import Centralized
+from dsgd.declarations import declared
+from dsgd.gradients.gradient import GradientTraits
+from dsgd.metrics import Accuracy, Curvature, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.training.settings.length import evaluates_lightly
+from dsgd.training.settings.twins import gradient_of, is_fair
+from dsgd.training.validation.fit import sampler_of
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from dsgd.data import DataSet
+    from dsgd.training.run import Run
+
+FORWARD = 1 / 3  # of the time of a gradient
+# The seconds of a pass beside its arithmetic, and the multiplications per second, on one core
+DENSE = 0.0005, 4e10
+CONVOLUTIONAL = 0.002, 1e10
+DIFFERENTIATING = (Curvature, Equivalence, Explained, StabilityEdge)
+PASSES_PER_DERIVATIVE = 50  # of an evaluation by one of these metrics
+
+
+@dataclass(frozen=True)
+class Pace:
+    """The seconds of a model's gradient on one core: a fixed part, and a part for each example."""
+
+    per_pass: float
+    per_example: float
+
+    @classmethod
+    def of(cls, module: nn.Module, data: DataSet) -> Pace:
+        """Guess the pace of a module, which needs no weights."""
+        convolves = any(leaf.dim() > 2 for leaf in module.parameters())
+        per_pass, per_second = CONVOLUTIONAL if convolves else DENSE
+        positions = data.train.shape[-1] if data.tokens else 1
+        return cls(per_pass, positions * gradient_multiplications(module, data.train.shape) / per_second)
+
+    def seconds(self, run: Run, stacked: int = 1) -> float:
+        """Guess the seconds of so many runs like this one, which share their passes."""
+        models = 1 + len(run.twins)
+        derivatives = sum(evaluations_of(metric, run) for metric in run.metrics if isinstance(metric, DIFFERENTIATING))
+        passes = run.steps * models + derivatives * PASSES_PER_DERIVATIVE
+        examples = passes * examples_a_step(run) / models + FORWARD * evaluated_examples(run)
+        return passes * self.per_pass + stacked * examples * self.per_example
+
+
+def gradient_multiplications(module: nn.Module, shape: tuple[int, ...]) -> int:
+    """Estimate the multiplications for the gradient on one input of this shape: three for each weight.
+
+    Frozen weights count too. A filter counts for an eighth of the pixels, since images shrink on their way.
+    """
+    uses = max(1, math.prod(shape[1:]) // 8)
+    return 3 * sum(leaf.numel() * (uses if leaf.dim() > 2 else 1) for leaf in module.parameters())
+
+
+def evaluations_of(metric: Metric, run: Run) -> int:
+    """Count the evaluations of a metric in a run."""
+    every = run.measure_every if metric.every is None else metric.every
+    return 1 + math.ceil(run.steps / every) if every else 1
+
+
+def evaluated_examples(run: Run) -> int:
+    """Count the examples of all evaluations by `accuracy`, once for each model."""
+    total = 0
+    for metric in run.metrics:
+        if not isinstance(metric, Accuracy):
+            continue
+        earlier = evaluations_of(metric, run) - 1
+        replicas = run.n if metric.replicas and not isinstance(run.scheme, Centralized) else 0
+        if earlier and run.starts != "own":  # equal replicas are evaluated once
+            total += _examples_of_evaluation(metric, run, 0, last=False)
+            earlier -= 1
+        total += earlier * _examples_of_evaluation(metric, run, replicas, last=False)
+        total += _examples_of_evaluation(metric, run, replicas, last=True)
+    return total
+
+
+def _examples_of_evaluation(metric: Accuracy, run: Run, replicas: int, last: bool) -> int:
+    data = run.task.data.load()
+    models = 1 + len(run.twins)
+    sample = min(len(data.test), metric.sample)
+    if metric.only_sample and not last:
+        return models * sample
+
+    held_out = [len(split) for split in (data.test, data.validation) if split is not None]
+    splits = [min(len(data.train), metric.train_examples), *held_out]
+    is_light = evaluates_lightly(run) if metric.light is None else metric.light
+    if not is_light:
+        of_models, of_replicas = splits, splits
+    elif last:
+        of_models, of_replicas = [*splits, sample], [*held_out, sample]
+    else:
+        of_models, of_replicas = [*held_out, sample], [sample]
+    per_replica = sum(min(size, metric.replica_examples or size) for size in of_replicas)
+    return models * sum(of_models) + replicas * per_replica
+
+
+def examples_a_step(run: Run) -> int:
+    """Return the examples of a step of all replicas and twins; each counts once for each gradient on it."""
+    joint = run.topology.n * run.batch_size if isinstance(run.batch_size, int) else run.n
+    if not isinstance(run.batch_size, int):
+        with suppress(OSError, ValueError):  # the run will fail, and say why
+            joint = sum(map(sampler_of(run, run.task.data.load()).size_of, range(run.n)))
+    twins = [(gradient_of(twin) or run.gradient) if is_fair(twin, run.fair_twins) else twin for twin in run.twins]
+    return round(joint * sum(map(gradients_a_step, (run.gradient, *twins))))
+
+
+def gradients_a_step(method: object) -> float:
+    """Return the gradients that a method takes of a mini-batch, by the first formula of its `cost`.
+
+    That is a sum of products of numbers and parameters, such as "1 + 1/k", "3 samples" or "2 and 2 forward passes".
+    Any other text counts as one gradient.
+    """
+    known = {knob.name: getattr(method, knob.name) for knob in fields(method)} if is_dataclass(method) else {}
+    known |= {"forward": FORWARD, "passes": 1}
+    formula = str(declared(GradientTraits, method).cost).replace(";", ",").partition(",")[0]
+    total = 0.0
+    try:
+        for term in formula.replace(" and ", "+").split("+"):
+            above, _, below = term.partition("/")
+            factors = (math.prod(float(known.get(word, word)) for word in side.split()) for side in (above, below))
+            total += next(factors) / next(factors)
+    except (ValueError, TypeError, ZeroDivisionError):
+        return 1.0
+    return total if 1 <= total < math.inf else 1.0

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     import torch
 
 SMALL_STEP = 10**8  # multiplications; below, threads wait for each other longer than they compute
+PER_THREAD = SMALL_STEP // 4  # the fewest multiplications; on many cores, fused blocks would otherwise fall apart
 
 
 @dataclass(frozen=True)
@@ -110,10 +111,12 @@ def _room_for(run: Run, device: torch.device) -> Room:
 
 
 def threads_for(multiplications: int) -> int:
-    """Return how many threads a step of this size should use: one for a small step, else torch's number.
+    """Return how many threads a step of this size should use: one for a small step, at most torch's number.
 
     It never exceeds the cores available, and never depends on a timing.
     """
     import torch
 
-    return 1 if multiplications < SMALL_STEP else min(torch.get_num_threads(), usable_cores())
+    if multiplications < SMALL_STEP:
+        return 1
+    return min(torch.get_num_threads(), usable_cores(), multiplications // PER_THREAD)

@@ -6,8 +6,8 @@ import os
 import pickle
 import warnings
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
@@ -21,7 +21,7 @@ from dsgd.backends.restarts import Device, DeviceHealth, Restartable
 from dsgd.backends.supervisor import BackendError, PlaceLost
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
-from dsgd.ensemble.threads import usable_cores
+from dsgd.ensemble.threads import on_cores, usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.platforms import leave_signals_to_parent, on_windows
 from dsgd.storage.host import environment
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 IDLE = b""  # the message by which a worker asks for the next group
+WARNING = b"!"  # begins a message that needs no reply; no pickle begins so
+WAIT_POLICY = "OMP_WAIT_POLICY"
 LOST = "a worker ended abruptly, likely out of memory; try one worker: --workers 1, in Python workers=1"
 SECONDS_TO_END = 30.0  # a process that hangs in a GPU's driver outlives a kill
 
@@ -50,8 +52,13 @@ def train_in_pool(
     Raises:
         PlaceLost: Workers die while they start.
     """
+    import torch
+
     count = min(count, 61) if on_windows() else count  # the most that can be waited for there
-    setup = plugins.carried(), TorchFlags.current(), backend, device, max(1, usable_cores() // count)
+    cores = max(1, usable_cores() // max(1, min(count, len(groups))))
+    # On a CPU the number of threads decides the rounding, so workers divide each step as this process would.
+    threads = cores if gpus else torch.get_num_threads()
+    setup = plugins.carried(), TorchFlags.current(), backend, device, threads, cores
     pool = _Pool(groups, stopping, setup, gpus, count)
     try:
         while pool.has_work():
@@ -92,6 +99,7 @@ class _Pool:
         self.health = DeviceHealth([*gpus] or [None])
         self.workers: dict[Any, _Worker] = {}  # by pipe
         self.failed_starts = 0  # in a row
+        self.warned: set[bytes] = set()
 
     def has_work(self) -> bool:
         training = any(worker.group for worker in self.workers.values())
@@ -109,7 +117,8 @@ class _Pool:
                 return
             ours, theirs = context.Pipe()
             process = context.Process(target=_work, args=(theirs, *self.setup, device))
-            process.start()
+            with _sleeping_threads():
+                process.start()
             theirs.close()
             self.workers[ours] = _Worker(process, ours, device)
 
@@ -124,6 +133,11 @@ class _Pool:
             self._replace(worker, BackendError(LOST))
             return
 
+        if message.startswith(WARNING):
+            if message not in self.warned:
+                self.warned.add(message)
+                warnings.showwarning(*pickle.loads(message.removeprefix(WARNING)))
+            return
         if worker.group and message != IDLE:
             reply = self.receivers[worker.group].answer(message)
             if worker.group.failure:
@@ -170,8 +184,27 @@ class _Pool:
             warnings.warn(f"cuda:{worker.device} fails repeatedly, so the other GPUs take its runs", stacklevel=1)
 
 
+@contextmanager
+def _sleeping_threads() -> Iterator[None]:
+    """Let the idle threads of a process that starts in the block sleep. Spinning ones would stall the other workers."""
+    is_chosen = WAIT_POLICY in os.environ
+    os.environ.setdefault(WAIT_POLICY, "PASSIVE")
+    try:
+        yield
+    finally:
+        if not is_chosen:
+            del os.environ[WAIT_POLICY]
+
+
 def _work(
-    pipe: Connection, known: object, flags: TorchFlags, backend: Backend, device: str, threads: int, gpu: int | None
+    pipe: Connection,
+    known: object,
+    flags: TorchFlags,
+    backend: Backend,
+    device: str,
+    threads: int,
+    cores: int,
+    gpu: int | None,
 ) -> None:
     """Train the groups that the driver sends. The `known` plug-ins were run as they arrived."""
     leave_signals_to_parent()
@@ -188,12 +221,18 @@ def _work(
         try:
             if message == IDLE:  # the answer may be a kill
                 print(end="", flush=True)
+            while raised:  # the driver shows each once, and in its own way
+                warning = raised.pop(0)
+                category = next(base for base in warning.category.__mro__ if base.__module__ == "builtins")
+                shown = str(warning.message), category, warning.filename, warning.lineno
+                pipe.send_bytes(WARNING + pickle.dumps(shown))
             pipe.send_bytes(message)
             return pipe.recv_bytes()
         except (EOFError, OSError):  # the driver has no more groups, or is gone
             raise SystemExit from None
 
-    with flags.applied():
+    recording = warnings.catch_warnings(record=True)  # noqa: TID251  # it encloses all threads of this process
+    with flags.applied(), on_cores(cores), recording as raised:
         while True:
             train_group(backend, RemoteGroup(pickle.loads(send(IDLE)), send), environment(device))
 

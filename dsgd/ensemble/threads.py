@@ -23,6 +23,7 @@ Done = TypeVar("Done")
 
 _LOCK, _ORIGINAL = Lock(), list[int]()  # torch has one number of threads for the whole process
 _COUNT: ContextVar[int | None] = ContextVar("threads", default=None)
+_CORES: ContextVar[int | None] = ContextVar("cores", default=None)
 
 
 def usable_cores() -> int:
@@ -55,8 +56,9 @@ def over_parts(work: Callable[[int, int], None], size: int, together: bool = Fal
             work(0, size)
         return
     edges = [size * k // count for k in range(count + 1)]
+    pool = _pool(min(count, _CORES.get() or count))
     with torch_threads(1):
-        parts = [_pool(count).submit(work, *ends) for ends in pairwise(edges)]
+        parts = [pool.submit(work, *ends) for ends in pairwise(edges)]
         try:
             for done in parts:
                 done.result()
@@ -94,6 +96,16 @@ def side_by_side(threads: int) -> Iterator[None]:
             yield
     finally:
         _COUNT.reset(before)
+
+
+@contextmanager
+def on_cores(cores: int) -> Iterator[None]:
+    """Let `over_parts` work on so many ranges at a time. The ranges, and so the rounding, stay the same."""
+    before = _CORES.set(cores)
+    try:
+        yield
+    finally:
+        _CORES.reset(before)
 
 
 @contextmanager

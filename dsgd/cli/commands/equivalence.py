@@ -69,7 +69,7 @@ def equivalence(
     plugin: Plugin = None,
     track: Track = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the estimated cost. Do not train.")] = False,
-    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one per core or GPU.")] = 0,
+    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: up to one per core or GPU.")] = 0,
     storage: Storage = None,
     as_json: Json = False,
     model: Model = None,

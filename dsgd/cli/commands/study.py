@@ -38,7 +38,7 @@ def study(
     ] = None,
     device: Device = None,
     insecure_cluster: Insecure = False,
-    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one per core or GPU.")] = 0,
+    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: up to one per core or GPU.")] = 0,
     plugin: Plugin = None,
     track: Track = None,
     checkpoint_every: Annotated[int, typer.Option(min=0, help="Steps between two checkpoints; 0: by time.")] = 0,

@@ -52,7 +52,7 @@ def tune(
     device: Device = None,
     insecure_cluster: Insecure = False,
     plugin: Plugin = None,
-    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: one per core or GPU.")] = 0,
+    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: up to one per core or GPU.")] = 0,
     skip_unsupported: Annotated[
         bool, typer.Option("--skip-unsupported", help="Leave out the combinations that are not supported.")
     ] = False,

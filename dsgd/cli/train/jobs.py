@@ -1,7 +1,9 @@
 """Turn the options that all commands of many runs share into an `Execution`, and their errors into exit statuses."""
 
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import typer
@@ -25,7 +27,15 @@ def execution_of(content: Mapping[str, Any], overrides: Sequence[str], workers: 
     warn_of_torch()
     warn_of_gpu(backend)
     fields |= {"workers": workers or default_workers(backend), "runs_a_worker": 1 if workers else RUNS_A_WORKER}
+    fields["adapts_workers"] = not workers and _is_main_program()
     return Execution(backend=backend, keeping=keeping, shows_progress=True, is_command=True, **fields)
+
+
+def _is_main_program() -> bool:
+    """Return False if a user's script calls the command. A worker imports that script, which may lack a guard."""
+    program = Path(vars(sys.modules["__main__"]).get("__file__") or "")
+    is_installed = program.name == "dsgd" or program.parent.name == "dsgd.exe"
+    return is_installed or program.is_relative_to(Path(__file__).parents[2])
 
 
 def typed_execution(settings: TypedSettings, workers: int, **fields: Any) -> Execution:

@@ -79,7 +79,9 @@ class Cost:
             left = f"{self.missing} of {left} left, each"
         often = "once" if self.measurements == 1 else f"{self.measurements} times"
         work = f"{self.steps} steps for D-SGD and {self.models - 1} twins, measured {often}"
-        took = "only backend=local is timed" if self.seconds is None else f"about {duration(self.seconds)} here"
+        took = (
+            "only backend=local is timed" if self.seconds is None else f"about {duration(self.seconds)} in one process"
+        )
         if self.worker_bytes_a_step:
             took = f"each of {self.workers} workers sends up to {in_bytes(self.worker_bytes_a_step)} per step; {took}"
         rivals = f"{self.centralized} centralized run{'s' * (self.centralized > 1)}"

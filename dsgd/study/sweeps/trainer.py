@@ -48,7 +48,9 @@ from dsgd.study.sweeps.network_copies import Sources, copy_run, retime
 from dsgd.study.sweeps.placement import Placed, start_from_shorter
 from dsgd.study.sweeps.time_left import Remaining
 from dsgd.study.sweeps.upgrade import index_old_runs, takes_checkpoints
+from dsgd.study.sweeps.worker_count import automatic_workers
 from dsgd.training.engine.evaluation.initial_stability import UNSTABLE
+from dsgd.training.engine.evaluation.measuring_time import COSTLY_EVALUATION
 from dsgd.training.engine.loop import BY_CALLBACK, NOT_KEPT, Observer, ObserverTraits
 from dsgd.training.engine.observers import as_observers, stop_hooks, warn_of_hookless
 
@@ -65,6 +67,7 @@ class Execution:
         backend: Trains the runs.
         workers: The most processes that train at the same time.
         runs_a_worker: The fewest missing runs for which a process is started.
+        adapts_workers: On a CPU, also start processes for fewer runs if that pays, but only as many as fit the memory.
         keeping: The checkpoint settings of each run.
         observers: Returns the callbacks of the run with a label. They are called in this process.
         track: The names of experiment loggers.
@@ -80,6 +83,7 @@ class Execution:
     backend: Backend
     workers: int = 1
     runs_a_worker: int = RUNS_A_WORKER
+    adapts_workers: bool = False
     keeping: Keeping = BY_TIME
     observers: Callable[[str], Sequence[Observer]] = lambda label: ()
     track: Sequence[str] = ()
@@ -234,7 +238,7 @@ class KeptRuns(Execution):
 
         Return by label the messages of all errors, and the first error from a user's code.
         """
-        traits, saves = declared(BackendTraits, self.backend), takes_checkpoints(self.backend)
+        saves = takes_checkpoints(self.backend)
         left, done = Remaining({label: placed.runs[label] for label in missing}), len(labels) - len(missing)
         errors, latest, warned = dict[str, str](), dict[str, str](), set[object]()
         causes: dict[str, BaseException] = {}
@@ -243,6 +247,7 @@ class KeptRuns(Execution):
         split = "validation" if tuning else "test"
         # Tuning and an equivalence's rivals try unstable learning rates on purpose.
         trials = {entry.label for entry in placed.request.entries if tuning or is_rival(entry)}
+        chooses_metrics = self.job is not None and self.job.kind == "sweep"
 
         def stepped(label: str, step: int) -> None:
             left.stepped(label, step)
@@ -254,7 +259,8 @@ class KeptRuns(Execution):
 
         def event(label: str, name: str, sentence: object = "", **details: object) -> None:
             # One run stands for all, whose numbers differ by seed.
-            if name == UNSTABLE and label not in trials and name not in warned:
+            is_advice = (name == UNSTABLE and label not in trials) or (name == COSTLY_EVALUATION and chooses_metrics)
+            if is_advice and name not in warned:
                 warned.add(name)
                 say(f"{sentence} (first in the run {label})")
             if name in (NOT_KEPT, INITIAL_LOSS, "place_lost", "scaling") and sentence not in warned:
@@ -294,22 +300,11 @@ class KeptRuns(Execution):
         if not saves and self.keeping.checkpoint_every:
             say("warning: no checkpoint is saved: the backend's methods take no states and keepers")
         packs = self._packs(placed, labels, [*missing])
-        gpus = _gpus(self.backend) if self.workers > 1 else []
-        workers = min(self.workers, max(len(missing) // self.runs_a_worker, min(len(gpus), len(packs))))
         signals = wishing("within a few steps") if saves and not self.temporary else nullcontext(Wish())
         with signals as wish, reusing_workers():
             stacks = [RecordedStack([*map(member, pack)], wish, ended, saves) for pack in packs]
             try:
-                if traits.spreads and traits.train_groups:
-                    traits.train_groups(stacks, wish.stated)
-                elif traits.spreads and traits.spread:
-                    for index, recordings in traits.spread([stack.runs for stack in stacks]):
-                        replay(recordings, stacks[index])
-                elif workers > 1:
-                    release_gpu_memory()
-                    train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
-                else:
-                    self._train_here(stacks, wish, errors)
+                self._train_stacks(stacks, len(missing), wish, errors)
             except PlaceLost as lost:
                 if not wish.stated():
                     raise StudyError(str(lost)) from None
@@ -319,6 +314,29 @@ class KeptRuns(Execution):
         if wish.stated():
             raise wish.error()
         return errors, causes
+
+    def _train_stacks(self, stacks: Sequence[RecordedStack], runs: int, wish: Wish, errors: Mapping[str, str]) -> None:
+        """Train stacks with so many missing `runs`: by the backend's workers, by processes, or in this process."""
+        traits = declared(BackendTraits, self.backend)
+        if traits.spreads and traits.train_groups:
+            traits.train_groups(stacks, wish.stated)
+            return
+        if traits.spreads and traits.spread:
+            for index, recordings in traits.spread([stack.runs for stack in stacks]):
+                replay(recordings, stacks[index])
+            return
+
+        gpus = _gpus(self.backend) if self.workers > 1 else []
+        workers = min(self.workers, max(runs // self.runs_a_worker, min(len(gpus), len(stacks))))
+        if self.adapts_workers and not gpus:
+            workers = automatic_workers([stack.runs for stack in stacks], self.workers, workers)
+            if workers > 1:
+                say(f"{workers} processes train the runs; --workers sets their number")
+        if workers > 1:
+            release_gpu_memory()
+            train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
+        else:
+            self._train_here(stacks, wish, errors)
 
     def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
         """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it can."""

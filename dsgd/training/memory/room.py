@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import warnings
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ import numpy as np
 from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.allocator import forget_freed
 from dsgd.ensemble.params import Layout
-from dsgd.ensemble.resources import free_swap, unused_heap
+from dsgd.ensemble.resources import free_swap, host_memory, unused_heap
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import ConfigError, ignoring_errors
 from dsgd.metrics import Explained, StabilityEdge
@@ -21,7 +22,7 @@ from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
 from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers, waiting_bytes
 from dsgd.training.run import FULL, Run
 from dsgd.training.spec import staleness_limit
-from dsgd.training.validation.weightless import layout_of
+from dsgd.training.validation.weightless import layout_of, weightless
 
 if TYPE_CHECKING:
     import torch
@@ -31,6 +32,7 @@ MOST_ENSEMBLES = 24  # of any step that dsgd offers, for the replicas and for ea
 MOST_VECTORS = 100  # of the size of a model, in a metric that takes derivatives
 TENSORS_A_LAYER = 8  # of the size of its outputs, that a layer and those behind it without weights keep
 PROCESS = 3 * 10**8  # bytes of a worker that has loaded torch
+FOR_PROCESSES = 0.75  # of the available memory, for processes that nobody has asked for
 UNITS = ("bytes", "KB", "MB", "GB", "TB", "PB")
 REMEDIES = {  # by the part of the estimate that the run could do without; any other asks for a smaller n or model
     "activations": "set micro_batch_size, or use a smaller batch_size",
@@ -163,6 +165,35 @@ def fits_gpu(run: Run, workers: int, size: float) -> bool:
         return not Room(torch.device("cuda"), None, size).judge(run, math.ceil(run.n / workers))
     except ConfigError:
         return False
+
+
+def fitting_processes(stacks: Sequence[Sequence[Run]], wanted: int) -> int:
+    """Return how many of the `wanted` processes fit this machine's memory, if each trains the largest of the stacks."""
+    room = given_memory() or host_memory()
+    if room is None or room == math.inf:
+        return wanted
+    layouts: dict[str, Layout] = {}
+
+    def beside_run(run: Run) -> int:
+        # A process holds the data twice while it reads them.
+        return PROCESS + 2 * data_bytes(run, run.task.data.load(), cuda=False)[0]
+
+    def bound(stack: Sequence[Run]) -> int:
+        run, replicas = stack[0], sum(run.n for run in stack)
+        model = repr((run.model, run.task.data.load().train.shape))
+        if model not in layouts:
+            layouts[model] = layout_of(run)
+        waiting = 4 * waiting_bytes(run, replicas, layouts[model])
+        return beside_run(run) + _crude_bound(run, replicas, layouts[model], cuda=False) + waiting
+
+    largest = max(stacks, key=bound)
+    each = bound(largest)
+    # The bound knows only trained parameters, which may be a small part of the module.
+    has_frozen = not all(leaf.requires_grad for leaf in weightless(largest[0]).parameters())
+    if has_frozen or wanted * each > FOR_PROCESSES * room:
+        threads = max(1, usable_cores() // wanted)
+        each = beside_run(largest[0]) + footprint_of(largest[0], sum(run.n for run in largest), threads=threads).total
+    return max(1, min(wanted, int(FOR_PROCESSES * room / each)))
 
 
 def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:

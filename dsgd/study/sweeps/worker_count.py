@@ -1,0 +1,60 @@
+"""Choose how many processes train the runs of a command on a CPU: as many as pay for their start and fit the memory."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dsgd.backends.processes import pickled
+from dsgd.errors import ignoring_errors
+from dsgd.introspection.debugging import has_breakpoint
+from dsgd.training.engine.effort import Pace
+from dsgd.training.memory.room import fitting_processes
+from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.run import Run
+from dsgd.training.validation.weightless import weightless
+
+SECONDS_TO_START = 4.0  # of a process that imports torch, in the units of `Pace`
+
+Stacks = Sequence[Sequence[Run]]
+
+
+def automatic_workers(stacks: Stacks, cores: int, by_runs: int) -> int:
+    """Return the number of processes for these stacks of runs. `by_runs` pay however short the runs are."""
+    most = min(cores, len(stacks))
+    if most < 2:
+        return 1
+    # A run that cannot be estimated, or sent to a worker, trains in this process. There it also reports its own error.
+    with ignoring_errors():
+        wanted = min(most, max(by_runs, paying_workers(_seconds(stacks), most)))
+        if wanted > 1 and not any(has_breakpoint(part) for part in _custom_parts(stacks)):
+            pickled(stacks[0])
+            return fitting_processes(stacks, wanted)
+    return 1
+
+
+def paying_workers(seconds: Sequence[float], most: int) -> int:
+    """Return the processes for stacks of these durations: each works for at least as long as it takes to start."""
+    total = sum(seconds)
+    count = max(1, min(most, int(total / SECONDS_TO_START)))
+    in_parallel = SECONDS_TO_START + max(total / count, *seconds)
+    return count if in_parallel < total else 1
+
+
+def _seconds(stacks: Stacks) -> list[float]:
+    paces: dict[str, Pace] = {}
+    seconds = []
+    for stack in stacks:
+        run = stack[0]
+        data = run.task.data.load()
+        model = repr((run.model, data.train.shape))
+        if model not in paces:
+            paces[model] = Pace.of(weightless(run), data)
+        seconds.append(paces[model].seconds(run, len(stack)))
+    return seconds
+
+
+def _custom_parts(stacks: Stacks) -> list[object]:
+    parts = {}
+    for run, *_ in stacks:
+        parts |= {id(part.value): part.value for part in own_parts(run)}
+    return [*parts.values()]

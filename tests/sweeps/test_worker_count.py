@@ -1,0 +1,106 @@
+"""A command trains in as many processes as pay and fit, and its results are those of one process."""
+
+import sys
+import warnings
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.backends import LocalBackend, local
+from dsgd.cli.train.jobs import execution_of
+from dsgd.ensemble.threads import thread_count, torch_threads
+from dsgd.study.analysis.keys import Key
+from dsgd.study.sweeps import worker_count
+from dsgd.study.sweeps.jobs import execute
+from dsgd.study.sweeps.sweep import SweepJob
+from dsgd.study.sweeps.trainer import Execution
+from dsgd.study.sweeps.worker_count import automatic_workers, paying_workers
+
+
+class Debugged(nn.Linear):
+    def __init__(self):
+        super().__init__(64, 10)
+
+    def forward(self, x):
+        breakpoint()
+        return super().forward(x.flatten(1))
+
+
+@dataclass(frozen=True)
+class Threads:
+    every: int | None = None
+
+    def __call__(self, snapshot):
+        warnings.warn("from each run", stacklevel=1)
+        return {"threads": thread_count()}
+
+
+@pytest.mark.parametrize(
+    ("seconds", "cores", "workers"),
+    [([1] * 6, 2, 1), ([5] * 5, 2, 2), ([1] * 20, 16, 5), ([100, 1], 2, 1), ([100] * 16, 16, 16)],
+)
+def test_a_worker_starts_if_that_shortens_the_job(seconds, cores, workers):
+    assert paying_workers(seconds, cores) == workers
+
+
+@pytest.mark.parametrize(
+    ("settings", "memory", "workers"),
+    [
+        ({"steps": 10}, "off", 1),
+        ({"steps": 10**5}, "off", 4),
+        ({"steps": 10**5}, "100", 4),
+        pytest.param({"steps": 10**5}, "1.1", 2, marks=pytest.mark.slow),
+        pytest.param({"steps": 10**5}, "0.3", 1, marks=pytest.mark.slow),
+        ({"steps": 10**5, "model": Debugged}, "off", 1),
+    ],
+)
+def test_length_memory_and_breakpoints_decide(settings, memory, workers, monkeypatch):
+    monkeypatch.setenv("DSGD_MEMORY", memory)
+    stacks = [[dsgd.Run(n=4, seed=seed, **settings)] for seed in range(4)]
+    assert automatic_workers(stacks, cores=8, by_runs=0) == workers
+
+
+@pytest.mark.parametrize(
+    ("program", "workers", "adapts"),
+    [
+        ("/env/bin/dsgd", 0, True),
+        (Path(dsgd.__file__).with_name("__main__.py"), 0, True),
+        ("/env/bin/dsgd", 2, False),
+        ("/projects/dsgd/without_guard.py", 0, False),
+        (None, 0, False),
+    ],
+    ids=["installed", "python -m", "--workers", "a user's script", "a prompt"],
+)
+def test_only_the_command_itself_starts_workers_for_few_runs(program, workers, adapts, monkeypatch):
+    monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__file__=program))
+    assert execution_of({}, [], workers).adapts_workers == adapts
+
+
+def test_a_step_takes_threads_by_its_size(monkeypatch):
+    monkeypatch.setattr(local, "usable_cores", lambda: 64)
+    monkeypatch.setattr(torch, "get_num_threads", lambda: 32)
+    assert [local.threads_for(size) for size in (10**8 - 1, 10**8, 3 * 10**8, 10**10)] == [1, 4, 12, 32]
+
+
+@pytest.mark.slow
+def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
+    model = {"name": "cnn", "activation": "relu", "norm": "batch"}
+    metrics = ["accuracy", {"name": "explained", "examples": 16}, Threads()]
+    settings = {"model": model, "n": 4, "batch_size": 256, "steps": 2, "metrics": metrics, "twins": ["centralized"]}
+    job = SweepJob.of({Key(seed=seed): dsgd.Run(**settings, seed=seed) for seed in range(2)})
+    histories = []
+    for workers in (1, 2):
+        execution = Execution(backend=LocalBackend("cpu"), workers=workers, adapts_workers=True)
+        with torch_threads(2), pytest.warns(UserWarning, match="from each run") as warned:
+            swept = execute(job, tmp_path / str(workers), execution)
+        histories.append([(folder / "metrics.jsonl").read_text("utf-8") for folder in swept.folders.values()])
+    assert capsys.readouterr().err.count("2 processes train") == 1
+    assert len(warned) == 1
+    assert f'"threads": {min(2, local.usable_cores())}' in histories[0][0]
+    assert histories[0] == histories[1]

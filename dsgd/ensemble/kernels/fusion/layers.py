@@ -145,9 +145,10 @@ def linear(k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None) ->
     if weight.dim() != 3:
         raise NotImplementedError("a linear layer whose weight is no matrix")
     x = input.reshape(len(input), -1, input.shape[-1])
+    has_larger_gradient = x.requires_grad and x.shape[1] > weight.shape[1]  # than the weights
     if len(weight) == 1:
         outputs = functional.linear(x, weight.squeeze(0))
-    elif x.shape[1] < x.shape[2] and weight.requires_grad:
+    elif x.shape[1] < x.shape[2] and weight.requires_grad and not has_larger_gradient:
         # Autograd returns the gradient of a second factor W^T transposed. Here the outputs are the smaller copy.
         outputs = torch.bmm(weight, _for_all(k, x).mT).mT.contiguous()
     else:

@@ -1,0 +1,43 @@
+"""Time whole jobs. It needs Linux, a git clone, Fashion-MNIST (`make data`), and half an hour on a quiet machine.
+
+python -m benchmarks.jobs                  # all parts
+python -m benchmarks.jobs runs commands    # some of: runs, optimizer, commands, steps, memory
+
+Contenders take turns. A row has the median and the range of their ratios, and the median of each side.
+`runs` includes pfl-research if it is installed (see `benchmarks.peers`).
+"""
+
+from __future__ import annotations
+
+import argparse
+from functools import partial
+
+from ..speed import cpu_name
+from . import releases, runs
+from .rows import HEAD
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--against", default="81e8e615", help="a commit; by default release 0.5.0")
+    arguments = parser.parse_args()
+    with releases.checkout(arguments.against) as earlier:
+        parts = {
+            "runs": partial(runs.whole_runs, arguments.rounds),
+            "optimizer": partial(runs.torch_optimizer, arguments.rounds),
+            "commands": partial(releases.commands, earlier, arguments.rounds),
+            "steps": partial(releases.steps, earlier, arguments.rounds),
+            "memory": partial(releases.memory, earlier, arguments.rounds),
+        }
+        if unknown := {*arguments.parts} - {*parts}:
+            parser.error(f"got {', '.join(unknown)}; expected some of {', '.join(parts)}")
+        print(f"{cpu_name()}; the earlier release is {arguments.against}.\n\n{HEAD}")
+        for name in arguments.parts or parts:
+            for row in parts[name]():
+                print(row, flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,7 +1,7 @@
 """Let any optimizer of `torch.optim`, or one written like them, update the replicas, each with a state of its own.
 
 The state lives in the run's memory, so checkpoints and backends carry it. An optimizer is created for each replica and
-step, given that state, and asked for one step.
+step, given that state, and asked for one step. Once the state exists, `torch_stacks` steps the elementwise ones.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.training.recipe.moments import Replace
 from dsgd.training.recipe.spare import NOTHING, Spare, room
 from dsgd.training.recipe.torch_moments import has_buffer, moments_in, step_with
+from dsgd.training.recipe.torch_stacks import may_be_elementwise, step_stacked
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -41,7 +42,7 @@ OWN_LR = (
 
 @dataclass(frozen=True)
 class TorchOptimizer:
-    """An optimizer of `torch.optim` by name. It updates the replicas one by one, so it is slower than dsgd's own.
+    """An optimizer of `torch.optim` by name. Elementwise ones, such as Adam, update many replicas at once.
 
     - `kind`: the name of its class, such as RMSprop
     - `options`: its arguments by name, except the learning rate
@@ -143,13 +144,24 @@ def _stepped(
 
     # Torch's optimizers may write to states and gradients, and they step the parameters, which others still read.
     change = grads.matrix if spare.grads else room(grads.matrix, spare=False).copy_(grads.matrix)
-    states = _States(memory if spare.memory else {key: tensor.clone() for key, tensor in memory.items()}, change)
+    if not spare.memory:
+        memory = {key: tensor.clone() for key, tensor in memory.items()}
 
-    def step(i: int, row: Tensor) -> None:
-        leaves = _leaves(p.layout, row, change[i])
+    def build(row: Tensor, gradient: Tensor) -> tuple[Any, list[Tensor]]:
+        leaves = _leaves(p.layout, row, gradient)
         optimizer = create(leaves, lr=lr or SOME_LR)  # some refuse 0, where a warm-up may begin
         for group in optimizer.param_groups if lr == 0 else ():
             group["lr"] = 0.0
+        return optimizer, leaves
+
+    if memory and may_be_elementwise(create):
+        after = step_stacked(partial(build, p.matrix[0], change[0]), p, change, memory, moments or {})
+        if after is not None:
+            return Scaled(p.like(change), 1.0), after
+    states = _States(memory, change)
+
+    def step(i: int, row: Tensor) -> None:
+        optimizer, leaves = build(row, change[i])
         stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
         before = {key: tensor[i] for key, tensor in states.before.items()}
         _restore(stores, all_aligned(before), _kept_on_host(optimizer, leaves))

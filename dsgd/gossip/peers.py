@@ -10,20 +10,21 @@ from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import numpy as np
-from scipy.sparse import csr_array
+from scipy.sparse import csr_array, eye_array
 
 from dsgd.ensemble.params import as_rows
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import InputError, KnobError
 from dsgd.gossip.communicator import Communicator
 from dsgd.gossip.links import Round
-from topologies import MixingMatrix, Sparse
+from topologies import Mean, MixingMatrix, Sparse
 
 if TYPE_CHECKING:
     import torch
     from torch import Tensor
 
 CHOSEN = "chosen:"  # begins the name of chosen edges
+SKIP = 2**32 - 1  # a gap that leads to no edge; beyond 65,536 nodes the next edge can be further away than this
 
 
 @dataclass(frozen=True, eq=False)
@@ -37,13 +38,17 @@ class Chosen(Sparse):
         """Return the gaps between the edges' numbers n * receiver + sender: 4 bytes, little-endian, zlib, base64."""
         receivers, senders = self.csr.nonzero()
         gaps = np.diff(receivers.astype(np.int64) * self.n + senders, prepend=0)
+        skips, gaps = np.divmod(gaps, SKIP)
+        gaps = np.insert(gaps, np.repeat(np.arange(len(gaps)), skips), SKIP)
         return CHOSEN + base64.b64encode(zlib.compress(gaps.astype("<u4").tobytes())).decode()
 
     @property
     def plain_mean(self) -> Sparse:
         """Return the mixing matrix that gives equal weights to a replica and the peers that it has heard."""
-        members = (self.arrive.toarray() != 0) | np.eye(self.n, dtype=bool)
-        return Sparse(csr_array(members / members.sum(axis=1, keepdims=True)))
+        members = csr_array(abs(self.arrive.csr) + eye_array(self.n))
+        counts = np.diff(members.indptr)
+        members.data = np.repeat(1 / counts, counts)
+        return Sparse(members)
 
 
 @lru_cache(8)  # the clock knows messages on the same edges by the same object
@@ -51,7 +56,8 @@ def chosen_edges(name: str, n: int) -> Sparse:
     """Return the edges that have this `Chosen.name`. Raise InputError if it is damaged."""
     try:
         packed = zlib.decompressobj().decompress(base64.b64decode(name.removeprefix(CHOSEN)), 4 * n * n)
-        numbers = np.frombuffer(packed, "<u4").cumsum(dtype=np.int64)
+        gaps = np.frombuffer(packed, "<u4")
+        numbers = gaps.cumsum(dtype=np.int64)[gaps != SKIP]
         return Sparse(csr_array((np.ones(len(numbers)), np.divmod(numbers, n)), shape=(n, n)))
     except (ValueError, zlib.error):
         raise InputError("got a damaged record of the chosen peers; expected it as dsgd wrote it") from None
@@ -81,18 +87,20 @@ class PeerChoice:
 
     def edges(self, peers: Tensor) -> Chosen:
         """Return the edges of all replicas' choices. Every worker calls this, with the `peers` of its own rows."""
-        asked = self._of_all(self._as_mask(peers))
-        np.fill_diagonal(asked, False)
+        n = self.graph.n
+        receivers, senders = np.divmod(self._of_all(self._as_numbers(peers)), n)
+        asked = receivers != senders
         if self.round.present is not None:
-            asked[~self.round.present] = False
-        strangers = np.argwhere(asked & (self.graph.toarray() == 0))
+            asked &= self.round.present[receivers]
+        strangers = np.flatnonzero(asked & (_entries(self.graph, receivers, senders) == 0))
         if len(strangers):
-            node, peer = strangers[0]
+            node, peer = receivers[strangers[0]], senders[strangers[0]]
             got = f"got the peer {peer} for node {node}, which is not its neighbour in this step"
             wanted = "peers among step.candidates(), or topology=complete for a free choice"
             raise KnobError("algorithm", f"{got}; expected {wanted}")
-        sent = asked & self._reachable
-        return Chosen(csr_array(sent.astype(np.float64)), Sparse(csr_array(self.round.w.toarray() * sent)))
+        sent = asked & (_entries(self.round.attempted, receivers, senders) != 0)
+        weights = _entries(self.round.w, receivers, senders) * sent
+        return Chosen(_matrix(sent, receivers, senders, n), Sparse(_matrix(weights, receivers, senders, n)))
 
     @cached_property
     def _reachable(self) -> np.ndarray:
@@ -100,8 +108,8 @@ class PeerChoice:
         np.fill_diagonal(mask, False)
         return mask
 
-    def _as_mask(self, peers: Tensor) -> np.ndarray:
-        """Return the mask (rows, n) of a mask or of node numbers (rows, k)."""
+    def _as_numbers(self, peers: Tensor) -> np.ndarray:
+        """Return the ascending edge numbers n * receiver + sender of a mask (rows, n) or of node numbers (rows, k)."""
         import torch
 
         rows, n = len(self.nodes), self.graph.n
@@ -115,21 +123,45 @@ class PeerChoice:
                 "algorithm", f"got peers of {peers.dtype} and shape {tuple(peers.shape)}; expected {wanted}"
             )
         given: np.ndarray = peers.cpu().numpy()
+        firsts = n * np.array(self.nodes, dtype=np.int64)
         if is_mask:
-            return given
+            places, senders = given.nonzero()
+            return np.asarray(firsts[places] + senders)
         if n > 2 and given.shape[1] == n and given.max() == 1:
             raise KnobError("algorithm", f"got a mask of {peers.dtype} as peers; expected {wanted}")
         if len(outside := given[(given < 0) | (given >= n)]):
             raise KnobError("algorithm", f"got the peer {outside[0]}; expected {wanted}, the own number for nobody")
-        mask = np.zeros((rows, n), dtype=bool)
-        np.put_along_axis(mask, given, True, axis=1)
-        return mask
+        return np.unique(firsts[:, None] + given.astype(np.int64))
 
-    def _of_all(self, mask: np.ndarray) -> np.ndarray:
-        """Return the masks of all replicas (n, n)."""
+    def _of_all(self, numbers: np.ndarray) -> np.ndarray:
+        """Return the ascending edge numbers of all replicas, given those of the replicas here."""
+        n = self.graph.n
         held = self.communicator.rows
-        here = np.zeros((len(held), self.graph.n), dtype=bool)
-        here[np.searchsorted(held, self.nodes)] = mask
-        if len(held) == self.graph.n:
-            return here
-        return self.communicator.gather(as_rows(to_device(here, self.device))).matrix.cpu().numpy()
+        if len(held) == n:
+            return numbers
+        receivers, senders = np.divmod(numbers, n)
+        counts = np.bincount(receivers, minlength=n)[list(held), None]
+        all_counts = self._gather(counts)
+        # Workers may name different numbers of peers, and must send rows of one length.
+        slots = np.arange(all_counts.max(initial=1))
+        table = np.zeros((len(held), len(slots)), dtype=np.int32)
+        table[slots < counts] = senders
+        all_numbers = n * np.arange(n)[:, None] + self._gather(table)
+        return np.asarray(all_numbers[slots < all_counts])
+
+    def _gather(self, rows: np.ndarray) -> np.ndarray:
+        return self.communicator.gather(as_rows(to_device(rows, self.device))).matrix.cpu().numpy()
+
+
+def _entries(w: MixingMatrix, receivers: np.ndarray, senders: np.ndarray) -> np.ndarray:
+    """Return the entries of W on some edges, without building the complete graph."""
+    if isinstance(w, Mean) or not len(receivers):
+        return np.full(len(receivers), 1 / w.n)
+    return np.asarray(w.sparse()[receivers, senders])
+
+
+def _matrix(values: np.ndarray, receivers: np.ndarray, senders: np.ndarray, n: int) -> csr_array:
+    """Return the matrix (n, n) with these values on ascending edges. It stores no zeros."""
+    kept = values != 0
+    starts = np.searchsorted(receivers[kept], np.arange(n + 1))
+    return csr_array((values[kept].astype(np.float64), senders[kept], starts), shape=(n, n))

@@ -11,10 +11,13 @@ import torch
 import dsgd
 from dsgd.errors import InputError, KnobError
 from dsgd.gossip import Local
-from dsgd.gossip.peers import chosen_edges
+from dsgd.gossip.links import Round
+from dsgd.gossip.peers import PeerChoice, chosen_edges
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.allocations import bytes_of_python
 from tests.helpers.node_loops import CHURN, LOSSY, Problem, dac, example, flat, gap, small_run, source_of
 from tests.helpers.post import everywhere
+from topologies import Mean, Topology
 
 Dac = example("dac.py", "Dac")
 LINKS = {"reliable": None, "churn": CHURN, "loss and churn": [LOSSY, CHURN]}
@@ -156,6 +159,34 @@ def test_a_mask_and_node_numbers_choose_alike():
     assert flat(by_mask).equal(flat(by_number))
     assert gap(flat(by_mask), (start + start.roll(-1, 0)) / 2) < 1e-16
     assert by_mask.history[-1]["bytes_sent"] == start.nbytes
+
+
+def edges_on(w, peers, communicator):
+    return PeerChoice(w, Round(w, w), communicator.rows, communicator, torch.device("cpu")).edges(peers)
+
+
+@pytest.mark.parametrize("complete", [False, True])
+def test_peers_by_number_take_the_memory_of_their_edges(complete):
+    n = 3000
+    w = Mean(n) if complete else Topology("ring", n).matrix()
+    with bytes_of_python() as taken:
+        chosen = edges_on(w, torch.arange(n).roll(1)[:, None], Local(n))
+        assert chosen.plain_mean.messages == chosen_edges(chosen.name, n).messages == n
+    assert taken.most < 500 * n
+
+
+def test_workers_may_name_their_peers_in_different_forms():
+    peers = {(0, 2): [[3, 1, 3], [2, 2, 2]], (1,): [[True, True, False, False]], (3,): [[2]]}
+    for chosen in everywhere([*peers], lambda worker: edges_on(Mean(4), torch.tensor(peers[worker.rows]), worker)):
+        assert chosen.toarray().tolist() == [[0, 1, 0, 1], [1, 0, 0, 0], [0, 0, 0, 0], [0, 0, 1, 0]]
+
+
+def test_the_record_holds_an_edge_whose_number_exceeds_four_bytes():
+    n = 100_000
+    peers = torch.arange(n)[:, None]
+    peers[-1] = 7
+    name = edges_on(Mean(n), peers, Local(n)).name
+    assert np.transpose(chosen_edges(name, n).csr.nonzero()).tolist() == [[n - 1, 7]]
 
 
 def test_running_statistics_follow_the_chosen_edges():

@@ -17,6 +17,7 @@ finished for another, and they receive each other's instant messages. So equal n
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from heapq import heappop, heappush
 from itertools import groupby
 from operator import attrgetter
@@ -31,6 +32,9 @@ from topologies.turns import Event, Failures, Totals, Turns
 
 ROUNDING = 1 + 1e-12  # two steps of 10 ms must last as long as a latency of 20 ms
 NOTHING = -1  # in place of a version
+PLANNED_ROUNDS = 64  # whose ages size the senders' memory before a run
+SMALL_MESSAGE = 2**18  # bytes; below this the clock is much of a step's time, and more memory later is cheap
+STEADY_ROUNDS = 4  # without a higher age end the planning for small messages
 
 Receivers = list[list[tuple[int, float]]]  # of each sender, with their entries of W; 0 where the message is lost
 
@@ -101,8 +105,69 @@ class Broadcasts(Turns[Turn, Receivers]):
         self.reuses = reuses and schedule.period == 1
         super().__init__(speeds, schedule, size, every, failures)
 
+    @property
+    def max_depth(self) -> int:
+        """Return the `depth` that suffices on every network."""
+        return self.max_staleness + 2
+
+    def depth(self, step: int) -> int:
+        """Return how many versions each sender must keep in a step, for its turns and for those of any later step."""
+        now = self.step(step)[-1].second
+        # One more than count, since a sender may write its next version before an earlier turn has read.
+        depth = self._oldest_used + 2
+        for node in range(self.speeds.n):
+            if self._has_heard_all(node, min(depth - 1, self.max_staleness)):
+                continue
+            for message in self._usable(node, now):
+                age = self._finished[message.sender] - message.version
+                if depth <= age <= self.max_staleness:
+                    depth = age + 1
+        return depth
+
+    def planned_depth(self, steps: int) -> int:
+        """Return the highest `depth` at the beginning of a run of so many steps. Later steps may need more."""
+        depth = 2
+        last_rise = 0
+        for step in range(min(steps, PLANNED_ROUNDS * self.every)):
+            if (needed := self.depth(step)) > depth:
+                depth, last_rise = needed, step
+            steady = step - last_rise >= STEADY_ROUNDS * self.every
+            if depth == self.max_depth or (steady and self.size < SMALL_MESSAGE):
+                break
+        return depth
+
+    def versions_before(self, step: int) -> list[int]:
+        """Return the highest version that each node may have sent before a step."""
+        self.step(step)
+        return self._finished_before
+
+    @cached_property
+    def _in_degrees(self) -> list[int]:
+        _, targets = edges_of(self.schedule(0))
+        degrees: list[int] = np.bincount(targets, minlength=self.speeds.n).tolist()
+        return degrees
+
+    def _has_heard_all(self, node: int, age: int) -> bool:
+        """True if a node has a message of at most this age from every possible sender. It will use no older one."""
+        kept = self._kept[node]
+        if not self.reuses or len(kept) < self._in_degrees[node]:
+            return False
+        finished = self._finished
+        return all(finished[sender] - message.version <= age for sender, message in kept.items())
+
+    def _usable(self, node: int, now: float) -> Iterator[Delivery]:
+        """Yield the messages that a node may still use: those on their way, and each sender's newest arrival."""
+        newest = dict(self._kept[node]) if self.reuses else {}
+        for message in self._travelling[node]:
+            if message.arrival > now:
+                yield message
+            elif message.version >= newest.get(message.sender, message).version:
+                newest[message.sender] = message
+        yield from newest.values()
+
     def _start(self) -> None:
         n = self.speeds.n
+        self._oldest_used = 0  # the highest age so far
         self._finished = [0] * n  # turns with gossip
         self._sent = [0] * n  # messages of each node's current turn
         self._travelling: list[list[Delivery]] = [[] for _ in range(n)]  # a heap for each receiver
@@ -115,6 +180,7 @@ class Broadcasts(Turns[Turn, Receivers]):
                 self._send(0.0, node, 0, self._links)
 
     def _next_step(self, before: Totals) -> tuple[list[Turn], Totals]:
+        self._finished_before = list(self._finished)
         events = []
         for _ in range(self.speeds.n):
             event = self._next_event()
@@ -183,6 +249,8 @@ class Broadcasts(Turns[Turn, Receivers]):
                 self._expired += sender in arrivals
             elif present[sender]:
                 self._ages += age
+                if age > self._oldest_used:
+                    self._oldest_used = age
                 newest.append(message)
                 if sender in arrivals:
                     fresh.append(message)

@@ -60,12 +60,24 @@ class Outbox:
     `rings` has a tensor (rows, depth, length) for each vector of a message, by its number. Version v is at v % depth.
     """
 
-    def __init__(self, communicator: Communicator, max_staleness: int, rings: dict[str, Tensor]) -> None:
+    def __init__(self, communicator: Communicator, depth: int, rings: dict[str, Tensor]) -> None:
         self.communicator = communicator
         self.rings = rings
-        # One more than can count, since a sender may write its next version before an earlier turn has read.
-        self.depth = max_staleness + 2
+        self.depth = depth
         self.place_of = {node: place for place, node in enumerate(communicator.rows)}
+
+    def deepen(self, depth: int, newest: Sequence[int]) -> None:
+        """Move the vectors into longer rings. `newest` has the highest version that each node may have sent."""
+        versions = np.array([newest[node] for node in self.place_of])
+        places = np.arange(len(versions))
+        for number, ring in self.rings.items():
+            longer = ring.new_zeros(len(ring), depth, ring.shape[2])
+            for age in range(self.depth):
+                old_slots = places * self.depth + (versions - age) % self.depth
+                new_slots = places * depth + (versions - age) % depth
+                copy_rows(longer.flatten(0, 1), new_slots, ring.flatten(0, 1), old_slots)
+            self.rings[number] = longer
+        self.depth = depth
 
     def ring(self, number: int, like: Tensor) -> Tensor:
         """Return the ring of a message's vector as a matrix (rows * depth, length), which is new in the first call."""

@@ -16,6 +16,7 @@ from dsgd.gossip import Local
 from dsgd.gossip.compression import Int8
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.engine.workload import workload
+from dsgd.training.memory import footprint_of, layout_of
 from dsgd.training.memory.footprint import waiting_bytes
 from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.validation.fit import check
@@ -176,12 +177,59 @@ def test_a_subclass_keeps_its_own_max_staleness_and_resumes(tmp_path):
     assert flat(resumed).equal(flat(dsgd.train(n=4, batch_size=4, steps=4)))
 
 
-@pytest.mark.parametrize("dtype", ["float32", "float64"])
-def test_the_memory_estimate_counts_the_outbox(dtype):
-    run = small_run(network=UNEQUAL, max_staleness=2, dtype=dtype)
+@pytest.mark.parametrize(("dtype", "limit"), [("float32", 2), ("float64", 2), ("float32", 10**12)])
+def test_the_memory_estimate_counts_the_outbox(dtype, limit):
+    run = small_run(network=UNEQUAL, max_staleness=limit, dtype=dtype)
     simulation = Simulation(run, Local(6), torch.device("cpu"))
     outbox = simulation.advance(simulation.start()).ensemble.memory["outbox"]["0"]
     assert waiting_bytes(run, 6, simulation.network.layout) == outbox.nbytes
+
+
+@pytest.mark.slow
+def test_the_estimate_has_the_ages_of_the_real_messages_and_not_of_its_miniature():
+    network = {"step_time": "1 s", "upload": "8 MB/s"}
+    model = {"name": "mlp", "widths": [2000, 2000]}
+    run = small_run(network=network, model=model, max_staleness=1000, dtype="float32", metrics=[])
+    parts = footprint_of(run, activations=False).parts
+    assert parts["memories"] == pytest.approx(waiting_bytes(run, 6, layout_of(run)), rel=0.01)
+    assert 6 < parts["memories"] / parts["replicas"] < 12
+
+
+def outbox_and_models(run, communicator, first_depth):
+    simulation = Simulation(run, communicator, torch.device("cpu"))
+    simulation.engine.reserve(first_depth)
+    world = simulation.start()
+    while world.step < run.steps:
+        world = simulation.advance(world, spend=True)
+    state = world.ensemble
+    return state.memory["outbox"]["0"], torch.cat([state.params.matrix, *state.buffers.values()], dim=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"model": BATCH_NORM, "links": [LOSSY, CHURN]},
+        {"algorithm": "adapt_then_combine", "local_steps": 2},
+        {"algorithm": Early(), "topology": "random_matching"},
+    ],
+    ids=["failures", "local steps", "time-varying"],
+)
+def test_an_outbox_that_grows_gives_the_bits_of_one_with_every_version(settings):
+    run = small_run(network=JITTER, max_staleness=100, batch_size=4, **settings)
+    _, expected = outbox_and_models(run, Local(6), 102)
+    outbox, models = outbox_and_models(run, Local(6), 2)
+    assert models.equal(expected)
+    assert 2 < outbox.shape[1] < 30
+    parts = everywhere([(0, 1, 2, 3), (4, 5)], lambda worker: outbox_and_models(run, worker, 2)[0])
+    assert gap(torch.cat(parts), outbox) < 1e-13
+
+
+@pytest.mark.slow
+def test_an_extended_run_finds_the_messages_that_were_still_on_their_way(tmp_path):
+    run = small_run(network={"step_time": "1 s", "latency": "6.5 s"}, max_staleness=10**12, batch_size=4)
+    dsgd.train(replace(run, steps=4), out=tmp_path)
+    assert flat(dsgd.train(run, out=tmp_path, resume=True)).equal(flat(dsgd.train(run)))
 
 
 def test_a_step_leaves_the_outbox_of_a_state_that_was_handed_out():
@@ -278,9 +326,10 @@ def test_momentum_over_the_gossip_gives_a_warning_if_messages_can_be_late(algori
         check(small_run(algorithm=algorithm, max_staleness=8, network="wan"))
 
 
-def test_an_outbox_that_cannot_fit_names_its_setting():
+def test_an_outbox_that_cannot_fit_names_its_setting(monkeypatch):
+    monkeypatch.setenv("DSGD_MEMORY", "0.001")
     with pytest.raises(ValueError, match=r"memory: .* so lower max_staleness"):
-        dsgd.train(small_run(max_staleness=10**12))
+        dsgd.train(small_run(max_staleness=10**12, network={"step_time": "1 s", "latency": "50 s"}, steps=60))
 
 
 def test_the_limit_and_the_network_identify_a_run():

@@ -45,6 +45,11 @@ class Replay:
         """Note that the latest state is handed out, so that the next step leaves it as it is."""
         self._unshared = None
 
+    def reserve(self, depth: int) -> None:
+        """Let stale gossip begin with room for so many messages per replica, whatever ages its clock has."""
+        if isinstance(self._steps, StaleSteps):
+            self._steps.first_depth = depth
+
     def advance(self, world: World, spend: bool) -> World:
         """Return the training state after the n turns of a step. With `spend` it may overwrite one that it made."""
         state = world.ensemble

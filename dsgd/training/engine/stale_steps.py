@@ -5,6 +5,7 @@ Turns that do not depend on each other are one ordinary step of their replicas, 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -30,6 +31,7 @@ from topologies.broadcasts import Broadcasts, Turn, levels, stretches
 
 OUTBOX = "outbox"  # the owner of the sent vectors in a state's memory
 CAUSE = "max_staleness", "a limit", "no max_staleness"
+GROWTH = 1.25  # of an outbox at least, so that steadily rising ages do not copy it in every step
 
 _node = attrgetter("node")
 _count = attrgetter("earlier")
@@ -44,6 +46,7 @@ class StaleSteps:
         self.host = host
         self.run = run
         self.events = events
+        self.first_depth: int | None = None  # of a new outbox; by default the clock plans it
         self.traits = traits_in_step(run)
         self.rows = ReadyRows(host, CAUSE)
         self.rule = later_setting(run, "aggregation")
@@ -58,7 +61,7 @@ class StaleSteps:
 
     def advance(self, state: State, at: When) -> State:
         """Return the state after the turns of a step. It overwrites `state`."""
-        outbox = Outbox(self.host.communicator, self.events.max_staleness, dict(state.memory.get(OUTBOX, {})))
+        outbox = self._outbox(state, at.step)
         state = replace(state, memory={owner: own for owner, own in state.memory.items() if owner != OUTBOX})
         turns = self.events.step(at.step)
         if self.events.early and not outbox.rings:
@@ -74,6 +77,21 @@ class StaleSteps:
                 if not self.posts:
                     self._post_models(outbox, state, together[0])
         return state.remember(OUTBOX, outbox.rings)
+
+    def _outbox(self, state: State, step: int) -> Outbox:
+        """Return the state's outbox, deep enough for this step. The clock gives every worker the same depth."""
+        events = self.events
+        rings = dict(state.memory.get(OUTBOX, {}))
+        if rings:
+            depth = next(iter(rings.values())).shape[1]
+        else:
+            # Deepening holds the old and the new rings together, so begin with room for the ages to come.
+            depth = self.first_depth = self.first_depth or events.planned_depth(self.run.steps)
+        outbox = Outbox(self.host.communicator, depth, rings)
+        if depth < events.max_depth and (needed := events.depth(step)) > depth:
+            grown = min(events.max_depth, math.ceil(GROWTH * depth))
+            outbox.deepen(max(needed, grown), events.versions_before(step))
+        return outbox
 
     def _passes(self, stretch: list[Turn]) -> Iterator[Levels]:
         """Yield the turns that take one step of the algorithm together. There is one even if nobody is present."""

@@ -23,9 +23,12 @@ from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.threads import usable_cores
+from dsgd.errors import ignoring_errors
 from dsgd.gossip.links.links import loses_one_way
 from dsgd.gossip.links.one_way import Places
 from dsgd.metrics import Explained, StabilityEdge
+from dsgd.training.clock.dry_run import turn_messages
+from dsgd.training.clock.event_clock import events_of
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
@@ -34,12 +37,14 @@ from dsgd.training.run import FULL, Run
 from dsgd.training.spec import is_baseline, staleness_limit
 from dsgd.training.validation.module_check import proposed_for
 from dsgd.training.validation.weightless import weightless
+from topologies.broadcasts import Broadcasts
 
 if TYPE_CHECKING:
     import torch
 
 MOST_FOR_MINIATURE = 2**30  # bytes
 ROWS_FOR_PASSES = 4  # beside the module: a row for training, one for evaluation, and the gradient twice
+ROWS_FOR_DRY_RUN = 8  # one replica with its gradient, memories and messages
 PYTHON = 6 * 10**6  # bytes of a run's objects and small arrays in main memory
 GUESSED = 3  # ensembles for a part that was not tried
 # The factors on temporaries and on activations, for the gaps between them and the memory inside operations. glibc puts
@@ -110,7 +115,8 @@ def footprint_of(
     mapped = size >= WORTH_MAPPING and ensemble >= LEAST_MAPPED
     gaps, gaps_of_activations = GAPS["gpu" if cuda else "mapped" if mapped else "heap"]
     gaps_of_activations *= REORDERED if not cuda and any(len(shape) > 2 for shape in network.layout.shapes) else 1
-    course = course_of(run, network, n, workers, min(MOST_FOR_MINIATURE, room / 2), gaps, cuda)
+    depth = _outbox_depth(run)
+    course = course_of(run, network, n, workers, min(MOST_FOR_MINIATURE, room / 2), gaps, cuda, depth)
     guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
     guessed += [f"the step ({course.failure})"] if course.failure else []
     # A GPU mixes by a dense product into new memory, and takes no blocks of rows.
@@ -155,17 +161,33 @@ def footprint_of(
     return Footprint(rounded, round(certain), round(held), tuple(guessed), round(sent), round(checkpoint))
 
 
-def waiting_bytes(run: Run, replicas: int, layout: Layout) -> int:
+def waiting_bytes(run: Run, replicas: int, layout: Layout, crude: bool = False) -> int:
     """Return the bytes of stored messages: the outbox of stale gossip, or those of push-sum under one-way loss.
 
-    Push-sum keeps as many vectors per replica as the largest in-degree.
+    Push-sum keeps as many vectors per replica as the largest in-degree. `crude` asks no clock, and counts every age
+    that `max_staleness` allows.
     """
     if (limit := staleness_limit(run)) is not None:
-        return replicas * (limit + 2) * layout.d * (8 if run.dtype == "float64" else 4)
+        depth = limit + 2 if crude else _outbox_depth(run)
+        return replicas * depth * layout.d * (8 if run.dtype == "float64" else 4)
     if not loses_one_way(run.links):
         return 0
     degree = int(np.bincount(Places(run.topology).edges // run.n).max(initial=0))
     return replicas * degree * (layout.d * (8 if run.dtype == "float64" else 4) + 8)  # a mass has 8 bytes
+
+
+def _outbox_depth(run: Run) -> int:
+    """Return the number of messages that a replica keeps when stale gossip begins; 0 for other runs."""
+    limit = staleness_limit(run)
+    if limit is None:
+        return 0
+    with ignoring_errors():  # the run itself will name the cause
+        network = _network_of(run, run.task.data.load(), cuda=False)
+        if ROWS_FOR_DRY_RUN * network.layout.d * np.dtype(run.dtype).itemsize <= (host_memory() or math.inf):
+            events = events_of(run, turn_messages(run, network.layout, network.statistics_layout))
+            assert isinstance(events, Broadcasts)
+            return events.planned_depth(run.steps)
+    return min(limit, run.steps) + 2
 
 
 def module_bytes(run: Run) -> int:

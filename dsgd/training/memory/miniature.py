@@ -29,6 +29,7 @@ from dsgd.gradients.spectral_sam import POINTS
 from dsgd.metrics import Explained, Metric, Snapshot, Split, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
 from dsgd.metrics.numerics.training_loss import norm_modes
+from dsgd.training.engine.asynchronous import Replay
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.initialization import start_network
 from dsgd.training.engine.simulation import Simulation
@@ -82,7 +83,9 @@ class Course:
     checkpoint: float = 0
 
 
-def course_of(run: Run, network: Network, replicas: int, workers: int, most: float, gaps: float, cuda: bool) -> Course:
+def course_of(
+    run: Run, network: Network, replicas: int, workers: int, most: float, gaps: float, cuda: bool, depth: int
+) -> Course:
     """Try a run in miniature.
 
     Args:
@@ -93,6 +96,7 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
         most: The bytes that the trial may take.
         gaps: The factor on the tensors that each step takes from the heap anew.
         cuda: The result is for a GPU, where dsgd keeps no freed matrices.
+        depth: The messages that each replica keeps for stale gossip; 0 without it.
     """
     import torch
 
@@ -111,9 +115,11 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
             if isinstance(run.gradient, DpSgd):  # examples beyond one vmap would only repeat its work
                 at_once = max(2, min(MOST_ON_CPU, NUMBERS_AT_ONCE // network.layout.d))
                 small = replace(small, batch_size=at_once if run.batch_size == FULL else min(run.batch_size, at_once))
+            if depth:  # smaller messages have other ages, which must not decide the size of the outbox
+                small = replace(small, max_staleness=depth - 2)
             ledger.course.given = ledger.settle()
             inputs = max(1, math.prod(run.task.data.load().train.shape))
-            _measure(run, *_train(small, network, inputs, buffers, workers, ledger), ledger)
+            _measure(run, *_train(small, network, inputs, buffers, workers, depth, ledger), ledger)
     except BdbQuit:
         raise
     except Exception as error:  # the run itself will name the cause, if it has the same
@@ -123,7 +129,7 @@ def course_of(run: Run, network: Network, replicas: int, workers: int, most: flo
 
 
 def _train(
-    run: Run, real: Network, inputs: int, buffers: int, workers: int, ledger: _Ledger
+    run: Run, real: Network, inputs: int, buffers: int, workers: int, depth: int, ledger: _Ledger
 ) -> tuple[Simulation, World]:
     """Start the small run, and take the steps that differ in their memory."""
     import torch
@@ -140,6 +146,8 @@ def _train(
     ledger.course.modules = ledger.settle()
     worker = LoneWorker(run, workers, cpu) if workers > 1 else None
     simulation = Simulation(run, worker or Local(run.n), cpu, network=network)
+    if isinstance(simulation.engine, Replay):
+        simulation.engine.reserve(depth)
     ledger.allocations.changes.clear()  # the data are counted apart
     world = simulation.start()
     # An algorithm may remember and send parts of a row, which grow with the model too.

@@ -97,6 +97,8 @@ class Room:
         with ignoring_errors():
             layout = layout or layout_of(run)
             each = _crude_bound(run, math.ceil(n / self.workers), layout, cuda)
+            if self.workers * each + 4 * waiting_bytes(run, n, layout, crude=True) <= there:
+                return ""
             waiting = 2 * waiting_bytes(run, n, layout)  # from before and after a step
             if self.workers * each + 2 * waiting <= there:
                 return ""
@@ -116,7 +118,7 @@ class Room:
         smaller = "use a smaller n or model" + (", or dtype=float32" if run.dtype == "float64" else "")
         if certain > there + swap:
             if 2 * waiting > certain and staleness_limit(run) is not None:
-                smaller = f"each replica keeps max_staleness + 2 messages, so lower max_staleness, or {smaller}"
+                smaller = f"each replica keeps its messages while they can count, so lower max_staleness, or {smaller}"
             elif 2 * waiting > certain:
                 cause = "with one-way loss each replica keeps as many vectors as the graph's largest in-degree"
                 smaller = f"{cause}, so use a graph without hubs or links.one_way=false, or {smaller}"

@@ -17,6 +17,7 @@ from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.steps import Steps
 from dsgd.data.sampling import PoissonSampler
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.criteria import token_weights
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.transfers import to_device
 from dsgd.metrics import Split
@@ -113,7 +114,8 @@ def augmenting(
 class Feed:
     """The mini-batches of the replicas numbered `rows`, taken from training examples on the device.
 
-    Examples that are read when needed come from `lazy` instead, which the feeds of one run share.
+    Examples that are read when needed come from `lazy` instead, which the feeds of one run share. A feed that `pads`
+    fills smaller mini-batches up to the batch size with their own examples, at weight zero.
     """
 
     def __init__(
@@ -125,13 +127,15 @@ class Feed:
         rows: tuple[int, ...],
         augment: Augment | None = None,
         lazy: Steps | None = None,
+        pads: bool = False,
     ) -> None:
         self.network, self.x, self.y = network, x, y
         self.sampler, self.rows, self.augment = sampler, rows, augment
         if lazy is None and (unread := _lazy_rows(x)) is not None:
             lazy = Steps(unread, y.cpu().numpy(), sampler)
         self.lazy = lazy
-        self.size = max(map(sampler.size_of, rows))
+        self.pads = pads
+        self.size = max(map(self.width_of, rows))
         self._latest: tuple[int, Tensor] | None = None
         self._once = False
         self._steps: Sequence[int] = ()  # each row's own
@@ -139,7 +143,21 @@ class Feed:
 
     def of(self, rows: Iterable[int]) -> Feed:
         """Return the mini-batches of other replicas of the same run."""
-        return Feed(self.network, self.x, self.y, self.sampler, tuple(rows), self.augment, self.lazy)
+        return Feed(self.network, self.x, self.y, self.sampler, tuple(rows), self.augment, self.lazy, self.pads)
+
+    def padded(self) -> Feed:
+        """Return the same mini-batches, padded to the batch size."""
+        return Feed(self.network, self.x, self.y, self.sampler, self.rows, self.augment, pads=True)
+
+    def width_of(self, replica: int) -> int:
+        """Return the size of a replica's mini-batches with their padding."""
+        return self.sampler.batch_size if self.pads else self.sampler.size_of(replica)
+
+    @cached_property
+    def scale(self) -> Tensor:
+        """Return the factors (rows, B) in float64 that turn a mean over B into that over each row's own examples."""
+        sizes = np.array([[self.sampler.size_of(replica)] for replica in self.rows])
+        return to_device((np.arange(self.size) < sizes) * (self.size / sizes), self.y.device)
 
     def for_one_step(self, rows: Iterable[int]) -> Feed:
         """Return the mini-batches of some of these replicas, without preparing later steps."""
@@ -163,7 +181,7 @@ class Feed:
         """Return places and feed of the replicas with each size of mini-batches; nothing if all have the same."""
         places: dict[int, list[int]] = {}
         for place, replica in enumerate(self.rows):
-            places.setdefault(self.sampler.size_of(replica), []).append(place)
+            places.setdefault(self.width_of(replica), []).append(place)
         return [(some, self.of(self.rows[place] for place in some)) for some in places.values() if len(places) > 1]
 
     @property
@@ -175,7 +193,8 @@ class Feed:
         """Return each replica's mini-batch of this step; the whole shared training set is not copied."""
         if self.takes_all:
             return Batch(self.network, self._all_inputs, self.y, shared=True, counts=self.class_counts)
-        return Batch(self.network, *self.examples(step), counts=self.class_counts)
+        batch = Batch(self.network, *self.examples(step), counts=self.class_counts)
+        return _weighted(batch, self.scale) if self.pads else batch
 
     def examples(self, step: int) -> tuple[Tensor, Tensor]:
         """Return each replica's inputs (rows, B, ...) and labels (rows, B) of this step."""
@@ -251,18 +270,27 @@ class Feeds:
         starts = dict(zip(sources, accumulate((len(feed.y) for feed in sources.values()), initial=0), strict=False))
         self.feeds = [(feed, starts[id(feed.x)]) for feed in feeds]
         self._latest: tuple[int, Tensor] | None = None
+        self._scale = torch.cat([feed.scale for feed in feeds]) if feeds[0].pads else None
 
-    def examples(self, step: int) -> tuple[Tensor, Tensor]:
-        """Return each row's inputs (rows, B, ...) and labels (rows, B) of this step."""
+    def batch(self, network: Network, step: int) -> Batch:
+        """Return each row's mini-batch of this step."""
         chunk, row = divmod(step, self.feeds[0][0].sampler.chunk_steps)
         if self._latest is None or self._latest[0] != chunk:
             self._latest = chunk, self._table(chunk)
         indices = self._latest[1][row]
-        return _rows(self.x, indices), _rows(self.y, indices)
+        batch = Batch(network, _rows(self.x, indices), _rows(self.y, indices))
+        return batch if self._scale is None else _weighted(batch, self._scale)
 
     def _table(self, chunk: int) -> Tensor:
         tables = [feed.sampler.table(chunk)[:, list(feed.rows)] + start for feed, start in self.feeds]
         return to_device(np.concatenate(tables, axis=1), self.x.device)
+
+
+def _weighted(batch: Batch, scale: Tensor) -> Batch:
+    """Return a padded batch with its feed's `scale`. Where tokens weigh equally, those of the padding do not count."""
+    if batch.network.by_token:
+        scale = token_weights(batch.network.tokens_in(batch.y) * (scale > 0))
+    return replace(batch, scale=scale)
 
 
 def _rows(table: Tensor, indices: Tensor) -> Tensor:

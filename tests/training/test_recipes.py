@@ -78,6 +78,8 @@ RECIPES = {
     "augmented full batches": ({"augment": "flip", "batch_size": "full"}, {}),
     "micro-batches, batch norm": ({"micro_batch_size": 5, "batch_size": 8, "model": Mlp((8,), norm="batch")}, {}),
     "small shards, batch norm": ({"task": UNEVEN, "batch_size": 16, "model": Mlp((8,), norm="batch")}, {}),
+    "small shards, padded": ({"task": UNEVEN, "batch_size": 16, "augment": [Crop(1), "flip"]}, {}),
+    "small shards, padded and fused": ({"task": UNEVEN, "batch_size": "full", "model": Mlp((8,), norm="layer")}, {}),
     "unequal full batches": ({"task": UNEVEN, "batch_size": "full", "augment": "mixup"}, {}),
     "decay of weights": (
         {"optimizer": Sgd(0.9, True, 0.1, "weights")},

@@ -55,6 +55,7 @@ class ReadyRows:
         # Replicas that have taken different numbers of turns share a pass, unless it reads that number.
         draws = host.feed.network.random or run.gradient_noise or run.augment or host.feed.lazy
         self.reads_count = bool(draws) or not _ignores_count(run.method)
+        self.feed = host.feed if self.reads_count else host.step_feed  # padding pays only where it joins passes
 
     def select(self, state: State, earlier: Mapping[int, int], at: When, goes_on: bool) -> Ready:
         """Return the rows of the nodes in `earlier`, sorted into passes.
@@ -77,9 +78,9 @@ class ReadyRows:
         counts = [earlier.get(node, 0) for node in nodes]
         alike: dict[object, list[int]] = {}
         for row, (node, count) in enumerate(zip(nodes, counts, strict=True)):
-            alike.setdefault((host.feed.sampler.size_of(node), self.reads_count and count), []).append(row)
+            alike.setdefault((self.feed.width_of(node), self.reads_count and count), []).append(row)
         for rows in alike.values():
-            feed = host.feed.at_own_steps([nodes[row] for row in rows], [counts[row] for row in rows])
+            feed = self.feed.at_own_steps([nodes[row] for row in rows], [counts[row] for row in rows])
             ready.passes.append((rows, host.objective_on(feed, counts[rows[0]])))
             ready.counts.append(counts[rows[0]])
         return ready

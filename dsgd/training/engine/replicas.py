@@ -68,10 +68,14 @@ class DeviceData:
 
 
 class Replicas:
-    """The losses and random numbers of one worker's replicas. `rows` has the seed and the number of each."""
+    """The losses and random numbers of one worker's replicas. `rows` has the seed and the number of each.
 
-    def __init__(self, run: Run, communicator: Communicator, feed: Feed) -> None:
+    Steps take their mini-batches from `step_feed`, which is `feed`, or with `pads` its padded form.
+    """
+
+    def __init__(self, run: Run, communicator: Communicator, feed: Feed, pads: bool = False) -> None:
         self.run, self.communicator, self.feed = run, communicator, feed
+        self.step_feed = feed.padded() if pads else feed
         self.rows: tuple[Row, ...] = tuple((run.seed, replica) for replica in feed.rows)
         # A centralized run takes the mean over the tokens of the joint batch. To count them, every worker draws the
         # mini-batches of all replicas, which needs no message.
@@ -87,19 +91,21 @@ class Replicas:
         parts = [*methods, *(method.source for method in methods if isinstance(method, WeightDiversity))]
         self.workers: Distributed | None = None
         if isinstance(inner, Distributed) and all(is_built_in(type(part)) for part in parts):
-            one_size = all(len({*map(feed.sampler.size_of, block)}) == 1 for block in inner.blocks)
+            one_size = all(len({*map(self.step_feed.width_of, block)}) == 1 for block in inner.blocks)
             self.workers = inner if one_size else None
 
     def objective(self, step: int) -> Objective:
         """Return the replicas' losses on this step's mini-batches, with additive gradient noise if the run has any."""
-        return self.objective_on(self.feed, step)
+        return self.objective_on(self.step_feed, step)
 
     def objectives(self, step: int, places: np.ndarray | None = None) -> list[tuple[list[int], Objective]]:
         """Return places and losses of the replicas with each size of mini-batches; no places if there is one size.
 
         With `places` only those rows take part, and the places returned count among them.
         """
-        feed = self.feed if places is None else self.feed.for_one_step(self.feed.rows[place] for place in places)
+        feed = self.step_feed
+        if places is not None:
+            feed = feed.for_one_step([feed.rows[place] for place in places])
         by_size = [(own, self.objective_on(some, step)) for own, some in feed.by_size]
         return by_size or [([], self.objective_on(feed, step))]
 
@@ -110,7 +116,7 @@ class Replicas:
             count = batch.network.tokens_in
             first, *others = (count(one.examples(step)[1]).sum() for one in self.joint_feeds)
             scale = count(batch.y).double() * (run.n * batch.size) / sum(others, first).clamp(min=1)
-            batch = replace(batch, scale=scale)
+            batch = replace(batch, scale=scale * (feed.scale > 0) if feed.pads else scale)
         if not run.gradient_noise:
             return batch
         d, rows = feed.network.layout.d, tuple((run.seed, replica) for replica in feed.rows)

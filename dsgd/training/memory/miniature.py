@@ -145,7 +145,7 @@ def _train(
     network = IdleNetwork(**given, note=ledger.note, positions=data.train.y.shape[1:])
     ledger.course.modules = ledger.settle()
     worker = LoneWorker(run, workers, cpu) if workers > 1 else None
-    simulation = Simulation(run, worker or Local(run.n), cpu, network=network)
+    simulation = Simulation(run, worker or Local(run.n), cpu, network=network, pads=False)  # groups hold more copies
     if isinstance(simulation.engine, Replay):
         simulation.engine.reserve(depth)
     ledger.allocations.changes.clear()  # the data are counted apart

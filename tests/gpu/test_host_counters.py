@@ -26,6 +26,7 @@ PARTS = {name: {"optimizer": getattr(torch.optim, name)} for name in NAMES} | {
     "random_k": RANDOM_K,
 }
 UNEQUAL = {"task": {"name": "digits", "train_size": 64, "partition": "dirichlet"}, "batch_size": "full"}
+PARTS["padded"] = UNEQUAL
 
 
 @pytest.mark.parametrize("name", PARTS)
@@ -45,6 +46,7 @@ def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
     "parts",
     [
         UNEQUAL,
+        {"augment": "mixup", **UNEQUAL},  # a pass for each size
         {"links": "participation", "optimizer": torch.optim.ASGD},
         {"algorithm": "ad_psgd"},
         {"optimizer_state": "mix", "not_finite": "quarantine"},

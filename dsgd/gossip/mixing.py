@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 Way = Literal["dense", "compiled", "by_rows", "sparse"]
 
 SMALL_PRODUCT = 2**23  # multiplications; a dense product of this size costs less than the overhead of anything finer
+SMALL_BLOCK = 16  # rows; a dense product of such blocks is as fast as a sparse one, however many there are
 LARGE_MATRIX = 2**20  # numbers; for smaller ones loading the compiled loop does not pay
 LONG_ROW = 2**13  # numbers; shorter rows are finished before the next call begins
 ROW_PART = 2**18  # numbers of a row at a time, so that its sum stays in the cache
@@ -146,7 +147,8 @@ def operator_of_blocks(ws: Sequence[Neighbours], like: Tensor) -> Mix:
     import torch
 
     n, d = ws[0].n, like.shape[1]
-    if len(ws) * n * n * d > SMALL_PRODUCT and not like.is_cuda:
+    counted = 1 if n <= SMALL_BLOCK else len(ws)
+    if counted * n * n * d > SMALL_PRODUCT and not like.is_cuda:
         return operator_by(block_diagonal(ws), like, way_of(len(ws) * n, len(ws) * n, d, cuda=False, dense=False))
     blocks = torch.stack([w.dense(like) for w in ws])
 

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 Criterion = Callable[["Tensor", "Tensor"], "Tensor"]
 Targets = Literal["classes", "soft", "numbers", "positions"]
 
+VECTOR = 16  # numbers that a CPU takes at once
 IGNORED = -100  # the label of a position that does not count, as in torch
 OF_MODEL = "of_model"  # the criterion of a module that returns its own loss (`model_loss`)
 BINARY = "binary_cross_entropy"  # the criterion of numbers that are 0 or 1, each with a logit
@@ -45,8 +46,13 @@ def cross_entropy(outputs: Tensor, y: Tensor, smoothing: float = 0.0) -> Tensor:
     """Return the cross-entropy with classes, or with their probabilities."""
     from torch.nn import functional
 
-    labels = y.flatten(0, -2).to(outputs.dtype) if y.is_floating_point() else y.flatten()
-    losses = functional.cross_entropy(outputs.flatten(0, -2), labels, reduction="none").view(outputs.shape[:-1])
+    few_classes = outputs.dim() == 3 and outputs.shape[2] < VECTOR <= outputs.shape[1]
+    if few_classes and outputs.is_cpu and y.shape == outputs.shape[:2]:
+        # torch's softmax is vectorised along the last axis, which the classes would not fill.
+        losses = functional.cross_entropy(outputs.mT, y, reduction="none")
+    else:
+        labels = y.flatten(0, -2).to(outputs.dtype) if y.is_floating_point() else y.flatten()
+        losses = functional.cross_entropy(outputs.flatten(0, -2), labels, reduction="none").view(outputs.shape[:-1])
     return (1 - smoothing) * losses - smoothing * outputs.log_softmax(dim=-1).mean(dim=-1) if smoothing else losses
 
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 POINTWISE = ("Tanh", "GELU", "Softplus", "ReLU")
+SMALL_WEIGHT = 2**11  # numbers; a product into strided rows takes one call per row, which costs more than their copy
 EXAMPLES_AT_ONCE = 2**16  # over all rows together; this limits the memory of activations
 
 Chain = Sequence[tuple[str, "nn.Module"]]
@@ -159,7 +160,7 @@ def _product_class() -> Any:
             (dy,) = grads
             x, w = ctx.saved_tensors
             dw, db = ctx.into
-            if dw.is_cuda:  # see `alignment`
+            if dw.is_cuda or dw.shape[1:].numel() <= SMALL_WEIGHT:  # for a GPU see `alignment`
                 dw.copy_(torch.bmm(dy.mT, x))
             else:
                 torch.bmm(dy.mT, x, out=dw)

@@ -191,11 +191,14 @@ def _is_elementwise(kind: type) -> bool:
 
 def _is_unmodified(optimizer: Any) -> bool:
     """True for an elementwise optimizer whose step runs no user's code, which would expect a replica's parameters."""
-    from torch.optim.optimizer import _global_optimizer_post_hooks, _global_optimizer_pre_hooks
-
     if not _is_elementwise(type(optimizer)) or any(map(callable, vars(optimizer).values())):
         return False
-    own_hooks = optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks
+    try:
+        from torch.optim.optimizer import _global_optimizer_post_hooks, _global_optimizer_pre_hooks
+
+        own_hooks = optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks
+    except (ImportError, AttributeError):  # a later torch may rename these
+        return False
     return not (own_hooks or _global_optimizer_pre_hooks or _global_optimizer_post_hooks)
 
 

@@ -154,10 +154,21 @@ def evaluate(
         examples = network.model_loss.together or (1 if own is None and weights is not None else examples)
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     both = [None if one is None else one.to(params.matrix) for one in (own if weights is None else weights, own)]
+    distinct = params.matrix[:1] if _is_one_model(network, params) else params.matrix
     with torch.no_grad():
-        blocks = [_sums(network, params.like(rows), split, parts, both) for rows in params.matrix.split(replicas)]
-    loss, accuracy = peers.total(torch.cat(blocks, dim=1)) / len(split.y)
+        blocks = [_sums(network, params.like(rows), split, parts, both) for rows in distinct.split(replicas)]
+    sums = torch.cat(blocks, dim=1).expand(2, params.rows).contiguous()
+    loss, accuracy = peers.total(sums) / len(split.y)
     return loss, accuracy if network.has_hits else None
+
+
+def _is_one_model(network: Network, params: Params) -> bool:
+    """True if the first row stands for all. In an evaluation, a row holds the replica's buffers too."""
+    if params.rows < 2 or network.way == "plain" or network.during:  # a hook must see every replica
+        return False
+    # A GPU makes a mask of the size of what it compares.
+    first = params.matrix[0]
+    return all(rows.equal(first.expand_as(rows)) for rows in params.matrix[1:].split(ROWS_AT_ONCE))
 
 
 def _sizes_of_pass(network: Network, split: Split) -> tuple[int, int]:

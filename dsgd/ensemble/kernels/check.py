@@ -346,8 +346,11 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
     rows = Params(rows_of(ends, buffers), judging.layout)
     with torch.no_grad():  # first, since most ways that fail do so here, before any backward pass
         outputs = _kernels(judging).logits(rows, trial.inputs, True)
+        pairs = [*zip(outputs, trial.outputs, strict=True)]
+        if network.way == "vmapped":  # the averaged model is a block of one
+            pairs.append((_kernels(judging).logits(rows.row(0), trial.inputs, True)[0], trial.outputs[0]))
     del rows
-    for found, wanted in zip(outputs, trial.outputs, strict=True):
+    for found, wanted in pairs:
         yield from _relative({"the outputs in evaluation mode": found}, {"the outputs in evaluation mode": wanted})
     for step, steps in enumerate(trial.steps):
         losses, grads, moved = _step_of(network, trial, step)

@@ -88,21 +88,23 @@ class Vmapped:
         self, p: Params, x: Tensor, by_blocks: Callable[[Sequence[slice], Survey], Done], loop: Callable[[], Done]
     ) -> Done:
         """Take a pass by blocks or by the loop, given the inputs x of one row."""
-        if p.rows < 2:
+        if p.rows < 2 and not _may_have_stages(self.network, p.matrix):
             return loop()
         cuda = p.matrix.is_cuda
         survey = survey_of(self.network, p.matrix[0], x)
-        if self.strict:
+        if self.strict and p.rows > 1:
             return by_blocks([slice(0, p.rows)], survey)
         own_parameters = 0 if self.network.pooled else p.layout.d  # one copy for all leaves room for more rows
         fusion = plan_blocks(self.network.fusion.setting, survey, own_parameters, cuda)
         blocks = split_rows(p.rows, fusion, 1 if cuda else thread_count())
+        if not blocks and any(survey.stages):
+            blocks = [slice(row, row + 1) for row in range(p.rows)]
         if not blocks:
             return loop()
         try:
             return by_blocks(blocks, survey)
         except Exception as error:
-            if is_fatal(error):
+            if self.strict or is_fatal(error):
                 raise
             cause = cause_of(error)
         found = loop()  # it raises if the fault is the module's
@@ -253,9 +255,19 @@ def survey_of(network: RowFunction, row: Tensor, x: Tensor) -> Survey:
     if key not in network.free.surveys:
         worker = free_worker(network, row)
         worker.take(row.detach())
-        with drawing(0, row.device), Survey() as survey:
+        with drawing(0, row.device), Survey(_may_have_stages(network, row)) as survey:
             worker.outputs(x)
         worker.release()
         network.free[row.dtype].put(worker)
         network.free.surveys[key] = survey
     return network.free.surveys[key]
+
+
+def _may_have_stages(network: RowFunction, like: Tensor) -> bool:
+    """True for the evaluation of a CNN on a CPU, in float32 and without gradients."""
+    import torch
+
+    if not network.evaluates or torch.is_grad_enabled():
+        return False
+    has_filters = any(len(shape) == 4 for shape in network.layout.shapes)
+    return has_filters and not like.is_cuda and like.dtype == torch.float32

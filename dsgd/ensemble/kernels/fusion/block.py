@@ -21,6 +21,7 @@ from torch.overrides import TorchFunctionMode
 from dsgd.ensemble.kernels.fusion.layers import LAYERS, MAX_POOLINGS, RELUS, Rule, rectified_maxima
 from dsgd.ensemble.kernels.fusion.noise import FACTORIES, NOISES, Streams, draws
 from dsgd.ensemble.kernels.fusion.sequences import SEQUENCES, multi_head_attention
+from dsgd.ensemble.kernels.fusion.stages import STAGE_ENDS, Stage
 from dsgd.ensemble.kernels.fusion.survey import RESHAPES, Survey, share_memory
 
 functorch: Any = torch._C._functorch
@@ -41,7 +42,7 @@ class Block(TorchFunctionMode):
     """One pass of k replicas through a module. The rules hold while it is entered, within `run`.
 
     Args:
-        k: The number of replicas, at least 2.
+        k: The number of replicas. A single one gains only by stages.
         survey: That of a plain pass on inputs of the same shape.
         streams: The replicas' random numbers.
     """
@@ -54,6 +55,8 @@ class Block(TorchFunctionMode):
         self._forms = iter(survey.forms)
         self._only_pooled = iter(survey.only_pooled)
         self._late: LateRelu | None = None
+        self._stages = iter(survey.stages)
+        self._stage: Stage | None = None
         self._views = iter(survey.views)
         self._read_only: list[tuple[Tensor, int]] = []  # each with its version
 
@@ -89,6 +92,8 @@ class Block(TorchFunctionMode):
         kwargs = kwargs or {}
         if self._late:
             return self._pool_first(self._late, func, args, kwargs)
+        if self._stage and func is not Tensor.dim:
+            return self._continue_stage(self._stage, func, args, kwargs)
         if func not in HANDLERS:
             return func(*args, **kwargs)
         if functorch.current_level() != self.level:
@@ -96,9 +101,33 @@ class Block(TorchFunctionMode):
         return HANDLERS[func](self, func, *args, **kwargs)
 
     def _layer(self, func: Rule, /, *args: Any, **kwargs: Any) -> Any:
-        if any(isinstance(one, Tensor) and functorch.is_batchedtensor(one) for one in (*args, *kwargs.values())):
+        given = *args, *kwargs.values()
+        # A single replica has no batched tensors, but needs the rules too: they know where channels last is safe.
+        if self.k == 1 or any(isinstance(one, Tensor) and functorch.is_batchedtensor(one) for one in given):
             return self._apply(LAYERS[func], (self.k,), args, kwargs)
         return func(*args, **kwargs)
+
+    def _convolution(self, func: Rule, /, *args: Any, **kwargs: Any) -> Tensor:
+        numbers = next(self._stages, 0)
+        if not numbers:
+            return self._layer(func, *args, **kwargs)
+        self._stage = stage = self._outside_vmap(Stage, (numbers,), args, kwargs)
+        return stage.placeholder
+
+    def _continue_stage(self, stage: Stage, func: Rule, args: Any, kwargs: dict[str, Any]) -> Tensor:
+        if not args or args[0] is not stage.placeholder:
+            raise NotImplementedError(OTHER_COURSE)
+        if func in STAGE_ENDS:
+            self._stage = None
+            return self._apply(stage.pool, (), args[1:], kwargs)
+        if func in RELUS:
+            next(self._only_pooled, False)
+            stage.rectifies = True
+        elif func is functional.batch_norm:
+            self._outside_vmap(stage.normalize, (), args[1:], kwargs)
+        else:
+            raise NotImplementedError(OTHER_COURSE)
+        return stage.placeholder
 
     def _sequence_layer(self, func: Rule, /, *args: Any, **kwargs: Any) -> Any:
         return self._apply(SEQUENCES[func], (self.k, self.streams), args, kwargs)
@@ -156,16 +185,20 @@ class Block(TorchFunctionMode):
         return _unwrapped(tensor).requires_grad
 
     def _apply(self, rule: Rule, first: tuple[Any, ...], args: Any, kwargs: dict[str, Any]) -> Any:
+        """Return a rule's outputs as the module sees them."""
+        found = self._outside_vmap(rule, first, args, kwargs)
+        if isinstance(found, Tensor):
+            return self.batched(found)
+        return tuple(map(self.batched, found))
+
+    def _outside_vmap(self, rule: Rule, first: tuple[Any, ...], args: Any, kwargs: dict[str, Any]) -> Any:
         """Call a rule outside vmap, with the arguments `first` and then those of torch's function."""
         layer = functorch.pop_dynamic_layer_stack()
         try:
             named = {name: self.stacked(value) for name, value in kwargs.items()}
-            found = rule(*first, *map(self.stacked, args), **named)
+            return rule(*first, *map(self.stacked, args), **named)
         finally:
             functorch.push_dynamic_layer_stack(layer)
-        if isinstance(found, Tensor):
-            return self.batched(found)
-        return tuple(map(self.batched, found))
 
 
 def check_nothing_kept(layers: Iterable[nn.Module]) -> None:
@@ -187,6 +220,7 @@ HANDLERS: dict[Rule, Rule] = {
     **dict.fromkeys(FACTORIES, Block._new_noise),
     **dict.fromkeys(RELUS, Block._relu),
     **dict.fromkeys(RESHAPES, Block._reshape),
+    torch.conv2d: Block._convolution,
     functional.multi_head_attention_forward: Block._multi_head_attention,
     Tensor.__float__: Block._float,
     Tensor.requires_grad.__get__: Block._requires_grad,  # type: ignore[attr-defined]  # a descriptor, typed as a bool

@@ -34,26 +34,33 @@ def convolution(
     transposed = "transpose" in function.__name__
     names = ARGUMENTS["conv_transpose2d" if transposed else "conv2d"][3:]
     options.update(zip(names, ordered, strict=False))
-    last = weight.dim() == 5 and _suits_channels_last(weight, options)
 
     shared = len(weight) == 1 and (bias is None or len(bias) == 1)
     if shared and weight.shape[1] >= FULL_VECTOR and _by_examples(input):
-        images = _in_order(input.flatten(0, 1), last)
+        images = _in_order(input.flatten(0, 1), _suits_channels_last(weight, options))
         return function(images, weight.squeeze(0), _joined(1, bias), **options).unflatten(0, (k, -1))
 
+    images, convolve = joint_convolution(function, k, input, weight, bias, **options)
+    return from_channels(k, convolve(images))
+
+
+def joint_convolution(
+    function: Rule, k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None, **options: Any
+) -> tuple[Tensor, Rule]:
+    """Return the replicas' images as one batch, and the function that convolves any of its examples to k C channels."""
+    last = _suits_channels_last(weight, options)
     groups = options.get("groups", 1)
-    if len(input) == 1 and groups == 1 and not transposed:  # all filters read the same images
+    if len(input) == 1 and groups == 1 and "transpose" not in function.__name__:  # all filters read the same images
         images = input.squeeze(0)
     else:
         images = _to_channels(k, input)
         options["groups"] = k * groups
-    outputs = function(_in_order(images, last), _joined(k, weight), _joined(k, bias), **options)
-    return _from_channels(k, outputs)
+    return _in_order(images, last), partial(function, weight=_joined(k, weight), bias=_joined(k, bias), **options)
 
 
 def _suits_channels_last(weight: Tensor, options: dict[str, Any]) -> bool:
     """True unless the CPU's kernels for channels last are faulty for these filters. Float64 has none."""
-    if weight.dtype == torch.float64:
+    if weight.dim() != 5 or weight.dtype == torch.float64:
         return False
     return weight.is_cuda or is_ordinary(weight.shape[1:], **options)
 
@@ -68,7 +75,7 @@ def pooling(function: Rule, axes: int, k: int, input: Tensor, *ordered: Any, **o
     if outputs.dim() == 4 and outputs.requires_grad and not outputs.is_contiguous():
         # A gradient that comes back through `flatten` would make torch convert the larger inputs, there and back.
         outputs.register_hook(partial(_in_order, channels_last=True))
-    return outputs.unflatten(0, (k, -1)) if by_examples else _from_channels(k, outputs)
+    return outputs.unflatten(0, (k, -1)) if by_examples else from_channels(k, outputs)
 
 
 def rectified_maxima(function: Rule, input: Tensor, *ordered: Any, **options: Any) -> Tensor:
@@ -96,11 +103,11 @@ def batch_norm(
     arguments: Any = (*statistics, _joined(k, weight), _joined(k, bias), training)
     images = _to_channels(k, input)
     if images.is_contiguous() and 1 not in images.shape:
-        return _from_channels(k, functional.batch_norm(images, *arguments, **options))
+        return from_channels(k, functional.batch_norm(images, *arguments, **options))
     # A matrix has one layout. Torch misreads that of images with an axis of length 1, and returns wrong gradients.
     pixels = images.movedim(1, -1).contiguous()
     outputs = functional.batch_norm(pixels.flatten(0, -2), *arguments, **options)
-    return _from_channels(k, outputs.view_as(pixels).movedim(-1, 1))
+    return from_channels(k, outputs.view_as(pixels).movedim(-1, 1))
 
 
 def instance_norm(
@@ -119,7 +126,7 @@ def instance_norm(
     images = _to_channels(k, input)
     # With one axis of pixels, torch cannot take the gradient of a single example for channels last.
     outputs = functional.instance_norm(images.flatten(2), *arguments, **options)
-    return _from_channels(k, outputs.view_as(images))
+    return from_channels(k, outputs.view_as(images))
 
 
 def group_norm(
@@ -131,7 +138,7 @@ def group_norm(
     safe = input.requires_grad or not torch.is_grad_enabled()
     images = _in_order(images, safe and images.dim() == 4 and not images.is_contiguous())
     outputs = functional.group_norm(images, k * num_groups, _joined(k, weight), _joined(k, bias), **options)
-    return _from_channels(k, outputs)
+    return from_channels(k, outputs)
 
 
 def weight_norm(k: int, v: Tensor, g: Tensor, dim: int = 0) -> Tensor:
@@ -202,7 +209,7 @@ def _to_channels(k: int, images: Tensor) -> Tensor:
     return images.transpose(0, 1).flatten(1, 2)
 
 
-def _from_channels(k: int, images: Tensor) -> Tensor:
+def from_channels(k: int, images: Tensor) -> Tensor:
     return images.unflatten(1, (k, -1)).transpose(0, 1)
 
 

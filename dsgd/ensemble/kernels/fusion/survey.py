@@ -14,6 +14,7 @@ from torch.overrides import TorchFunctionMode
 from dsgd.ensemble.kernels.fusion.layers import CONVOLUTIONS, MAX_POOLINGS, RELUS, Rule
 from dsgd.ensemble.kernels.fusion.noise import draws
 from dsgd.ensemble.kernels.fusion.sequences import RECURRENT, multi_head_attention
+from dsgd.ensemble.kernels.fusion.stages import STAGE_ENDS
 
 PER_TIME_STEP = 12  # operations of an LSTM, each with about as many numbers as its hidden state
 PER_ATTENTION = 4  # tensors with a number for each pair of positions
@@ -40,10 +41,12 @@ class Survey(TorchFunctionMode):
         forms: For each draw of noise in the shape of a tensor, one without memory that has the noise's strides.
         only_pooled: For each ReLU, True if max-pooling reads its outputs at once, and nothing else ever does.
         views: For each call of a function in `RESHAPES`, True if it returned a view, and False for a copy.
+        stages: For each `conv2d`, the size of its outputs if it begins a `Stage`, else 0. Empty unless `finds_stages`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, finds_stages: bool = False) -> None:
         super().__init__()
+        self.finds_stages = finds_stages
         self.activations = 0
         self.operations = 0
         self.channels = 0
@@ -53,9 +56,12 @@ class Survey(TorchFunctionMode):
         self.forms: list[Tensor] = []
         self.only_pooled: list[bool] = []
         self.views: list[bool] = []
+        self.stages: list[int] = []
         self._largest_images = 0
         self._rectified: ReferenceType[Tensor] | None = None  # the last call's outputs, if it was a ReLU
         self._pooled: dict[int, ReferenceType[Tensor]] = {}  # by the number of their ReLU
+        self._stage: list[tuple[Rule, ReferenceType[Tensor]]] = []  # the last calls and outputs, if they may be a stage
+        self._skipped: list[tuple[int, ReferenceType[Tensor]]] = []  # what stages never compute, with their numbers
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
@@ -70,6 +76,8 @@ class Survey(TorchFunctionMode):
             self.views.append(share_memory(found, given[0]))
         self._note_sizes(func, given, found)
         self._note_relus(func, given, found)
+        if self.finds_stages and func is not Tensor.dim:  # batch norm asks for that
+            self._note_stages(func, given, kwargs, found)
         return found
 
     def _note_sizes(self, func: Any, given: list[Tensor], found: Any) -> None:
@@ -104,6 +112,30 @@ class Survey(TorchFunctionMode):
         if func in RELUS:
             self.only_pooled.append(False)
             self._rectified = ref(found)
+
+    def _note_stages(self, func: Any, given: list[Tensor], kwargs: dict[str, Any], found: Any) -> None:
+        for number, outputs in self._skipped:
+            if any(one is outputs() for one in given):
+                self.stages[number] = 0
+
+        calls, self._stage = self._stage, []
+        if func is torch.conv2d:
+            self.stages.append(0)
+            if found.dim() == 4 and found.dtype == torch.float32:
+                self._stage = [(func, ref(found))]
+            return
+        if not calls or not given or "input" in kwargs:
+            return
+        previous, outputs = calls[-1]
+        if given[0] is not outputs():
+            return
+
+        folds = func is functional.batch_norm and previous is torch.conv2d and not kwargs["training"]
+        if folds or func in RELUS:
+            self._stage = [*calls, (func, ref(found))]
+        elif func in STAGE_ENDS:
+            self.stages[-1] = given[0].numel()
+            self._skipped += [(len(self.stages) - 1, outputs) for _, outputs in calls]
 
 
 def _tensors_in(values: Iterable[Any]) -> Iterator[Tensor]:

@@ -19,6 +19,8 @@ def uncomputed(operation: Any, args: Any, kwargs: Any) -> Any:
     """Return an operation's results; those of large tensors are 0, or True."""
     if all(tensor.numel() <= SMALL for tensor in tensors_in((args, kwargs))):
         return operation(*args, **kwargs)
+    if operation is torch.ops.aten.equal.default:  # the replicas of a real run differ
+        return False
     if operation._schema.is_mutable:
         return kwargs.get("out", args[0]) if operation._schema.returns else None
     key = repr((operation, replaced((args, kwargs), Tensor, lambda t: (t.shape, t.stride(), t.dtype))))

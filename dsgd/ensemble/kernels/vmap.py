@@ -19,13 +19,13 @@ from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import over_pieces
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.fusion.plan import plan_blocks, reason_against, split_rows
+from dsgd.ensemble.kernels.fusion.plan import LEAST_INPUTS_ALONE, plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.sequential import InTurn, buffers_of, free_worker
 from dsgd.ensemble.kernels.worker import Done, Worker
 from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.params import Params
-from dsgd.ensemble.threads import thread_count
+from dsgd.ensemble.threads import thread_count, torch_threads
 from dsgd.errors import with_place
 
 if TYPE_CHECKING:
@@ -88,7 +88,9 @@ class Vmapped:
         self, p: Params, x: Tensor, by_blocks: Callable[[Sequence[slice], Survey], Done], loop: Callable[[], Done]
     ) -> Done:
         """Take a pass by blocks or by the loop, given the inputs x of one row."""
-        if p.rows < 2 and not _may_have_stages(self.network, p.matrix):
+        large = self.strict or x.numel() >= LEAST_INPUTS_ALONE
+        may_gain_alone = large and _may_have_stages(self.network, p.matrix)
+        if p.rows < 2 and not may_gain_alone:
             return loop()
         cuda = p.matrix.is_cuda
         survey = survey_of(self.network, p.matrix[0], x)
@@ -97,7 +99,7 @@ class Vmapped:
         own_parameters = 0 if self.network.pooled else p.layout.d  # one copy for all leaves room for more rows
         fusion = plan_blocks(self.network.fusion.setting, survey, own_parameters, cuda)
         blocks = split_rows(p.rows, fusion, 1 if cuda else thread_count())
-        if not blocks and any(survey.stages):
+        if not blocks and may_gain_alone and any(survey.stages):
             blocks = [slice(row, row + 1) for row in range(p.rows)]
         if not blocks:
             return loop()
@@ -126,6 +128,9 @@ class Vmapped:
         if p.matrix.is_cuda:
             for rows in blocks:
                 one_block(rows)
+        elif p.rows == 1:
+            with torch_threads(thread_count()):
+                one_block(blocks[0])
         else:
             over_pieces(one_block, blocks)
         if moved is not None and network.during:

@@ -143,6 +143,8 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
     training = network.by(replace(run.arithmetic, micro_batch_size=0))
     training = replace(training, arithmetic=replace(training.arithmetic, compiled=False)).within(during)
     judging = network.judging
+    # Stages would not grow in proportion to the examples, and a GPU has none.
+    looped = replace(judging, way="in_turn") if judging.way == "vmapped" else judging
     judged = Params(torch.cat([row, buffers], dim=1) if buffers.shape[1] else row, judging.layout)
     outputs = 0.0
 
@@ -163,7 +165,7 @@ def _tried(run: Run, network: Network, x: Tensor, y: Tensor, most: float, hessia
             else:
                 # Under any mode of functions, torch's transformer layers show the tensors of their fused evaluation.
                 with torch.no_grad(), torch.overrides.BaseTorchFunctionMode():
-                    found = Batch(judging, x[:count], y[:count], shared=True).logits(judged)
+                    found = Batch(looped, x[:count], y[:count], shared=True).logits(judged)
                     judging.criterion_of(found, y[None, :count])
                     outputs = found.nbytes / count
         return _taken(allocations)

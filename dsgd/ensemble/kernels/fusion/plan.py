@@ -21,6 +21,7 @@ MOST_PARAMETERS_ON_GPU = 2**20
 MOST_FILTERS = 2**17
 MOST_FILTERS_ON_GPU = 2**16
 LEAST_BLOCK = 4  # a module that only fits smaller blocks gains too little
+LEAST_INPUTS_ALONE = 2**16  # numbers; on fewer, a single replica's stages save less than a block costs
 LEAST_POOLED = 1 / 4  # parameters per activation
 # oneDNN takes all time steps of one replica's LSTM in one call. Only many replicas with small states beat that.
 LEAST_LSTM_BLOCK = 16

@@ -19,7 +19,7 @@ from torch.nn import functional
 from dsgd.ensemble.kernels.channels_last import ARGUMENTS, Sides
 from dsgd.ensemble.kernels.fusion.layers import from_channels, joint_convolution
 
-NUMBERS_IN_CACHE = 2**19  # of a convolution's outputs, per thread
+NUMBERS_IN_CACHE = 2**20  # of a convolution's outputs, per thread
 LEAST_EXAMPLES = 4  # of a part, since each call of a convolution reorders its filters
 
 STAGE_ENDS = {functional.max_pool2d, torch.max_pool2d}
@@ -83,9 +83,10 @@ def maxima(
     **_: Any,
 ) -> Tensor:
     """Return `max_pool2d` of images, which may be a view. Torch's own function always writes indices too."""
+    sizes, steps = _both(kernel_size), _both(stride or kernel_size)
     if ceil_mode or _both(padding) != (0, 0) or _both(dilation) != (1, 1):
-        return functional.max_pool2d(images, kernel_size, stride, padding, dilation, ceil_mode)
-    for axis, size, step in zip((2, 3), _both(kernel_size), _both(stride or kernel_size), strict=True):
+        return functional.max_pool2d(images, sizes, steps, _both(padding), _both(dilation), ceil_mode)
+    for axis, size, step in zip((2, 3), sizes, steps, strict=True):
         images = reduce(torch.maximum, images.unfold(axis, size, step).unbind(-1))
     return images
 

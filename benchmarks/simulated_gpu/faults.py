@@ -46,6 +46,16 @@ def _kernel(name: str, spoil: Callable[[Tensor, Any], object]) -> AbstractContex
     return patch.object(Gpu, "__torch_dispatch__", spoilt)
 
 
+def shifted_pooling_gradients() -> AbstractContextManager[Any]:
+    """Shift the gradients of padded average pooling with channels last, as in torch's issue 188344."""
+
+    def spoil(result: Tensor, args: Any) -> None:
+        if not args[1].is_contiguous():
+            result.copy_(result.roll(args[4], (2, 3)))
+
+    return _kernel("avg_pool2d_backward", spoil)
+
+
 def _last_row_of_zeros(result: Tensor, args: Any) -> None:
     if args[0].is_sparse_csr:
         result[-1].zero_()

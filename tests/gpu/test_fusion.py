@@ -1,12 +1,19 @@
 """Fused blocks on a GPU: the numbers of plain PyTorch, and launches that do not grow with the block."""
 
+from itertools import count
+
 import pytest
 import torch
 from torch import nn
 
 from benchmarks.custom_modules import MODULES
+from benchmarks.simulated_gpu.faults import shifted_pooling_gradients
+from benchmarks.speed import simulation_of
+from benchmarks.workloads import Workload
 from dsgd.ensemble.kernels import network
 from dsgd.ensemble.kernels.draws import Pass
+from dsgd.ensemble.kernels.fusion import layers
+from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from tests.helpers.fusion import assert_block_is_plain, classifier
@@ -49,3 +56,41 @@ def test_only_the_masks_add_launches_to_a_larger_block(gpu, name, per_replica):
 
     launches(2)  # the first pass surveys the module
     assert launches(32) - launches(4) == 28 * per_replica
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "seed"), [("bn16", 3), pytest.param("bn_resnet8", 0, marks=pytest.mark.thorough)])
+def test_rounding_costs_a_cnn_with_batch_norm_no_fast_path(name, seed):
+    net = simulation_of(Workload(name, 4, 8), "cuda", seed=seed).network
+    assert (net.way, net.verdict.channels_last) == ("vmapped", True)
+
+
+FAULTY_PASSES = {  # by the step, and the number of earlier fused passes
+    "one step": lambda step, earlier: step == 1,
+    "once": lambda step, earlier: earlier == 0,
+    "every other": lambda step, earlier: earlier % 2 == 1,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("when", FAULTY_PASSES)
+def test_a_small_fault_in_some_passes_of_one_replica_is_no_rounding(monkeypatch, when):
+    sound, passes = Vmapped.loss_and_grad, count()
+
+    def faulty(kernels, p, *given):
+        losses, grads = sound(kernels, p, *given)
+        if FAULTY_PASSES[when](kernels.network.during.step, next(passes)):
+            p.like(grads)["0.weight"][1].mul_(1.02)
+        return losses, grads
+
+    monkeypatch.setattr(Vmapped, "loss_and_grad", faulty)
+    net = checked(classifier(SHAPE, nn.Conv2d(1, 4, 3), nn.BatchNorm2d(4), nn.ReLU()), SHAPE)
+    assert net.fusion.reason.endswith("by 0.02 in the gradient of 0.weight")
+
+
+@pytest.mark.slow
+def test_the_check_finds_the_fault_of_padded_average_pooling_without_the_rule_against_it(gpu, monkeypatch):
+    monkeypatch.setattr(layers, "pads_average", lambda *_: False)
+    module = classifier(SHAPE, nn.Conv2d(1, 4, 3), nn.BatchNorm2d(4), nn.ReLU(), nn.AvgPool2d(3, 1, 1))
+    with shifted_pooling_gradients():
+        assert "the fused pass differs" in checked(module, SHAPE).fusion.reason

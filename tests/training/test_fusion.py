@@ -236,6 +236,21 @@ def test_the_check_forgives_a_small_gap_only_if_it_vanishes_in_float64(monkeypat
     assert network(cnn(), "cross_entropy", torch.randn(8, *SHAPE)).way == way
 
 
+@pytest.mark.slow
+def test_bf16_is_fused_on_request_if_the_check_passes_in_it(monkeypatch, passes):
+    settings = {"precision": "bf16", "dtype": "float32", "n": 2, "steps": 1, "fusion": "always"}
+    fused, plain = (dsgd.train(run_of(**settings, plain=plain)) for plain in (False, True))
+    assert passes == [(2, 2)]
+    torch.testing.assert_close(fused.params, plain.params, rtol=0, atol=3e-3)
+
+    def linear(*given):
+        outputs = layers.linear(*given)
+        return outputs + (outputs.dtype == torch.bfloat16) * (outputs - outputs.detach())
+
+    monkeypatch.setitem(block.LAYERS, nn.functional.linear, linear)
+    assert "because in bf16 the fused pass differs" in dsgd.train(run_of(**settings)).execution
+
+
 def batch_of(module, rows, examples=4):
     net = network(module, "cross_entropy", torch.randn(4, *SHAPE))
     assert net.way == "vmapped"

@@ -153,9 +153,14 @@ class Network:
         if self.way == "plain":
             return replace(self, arithmetic=replace(arithmetic, compiled=False))
         network = replace(self, arithmetic=arithmetic, free=queues(), compiled_for=set())
-        if arithmetic.precision == "bf16" or arithmetic.compiled:
-            return network.unfused(f"{'compile=true' if arithmetic.compiled else 'precision=bf16'} is never fused")
-        return network
+        if arithmetic.compiled:
+            return network.unfused("compile=true is never fused")
+        if arithmetic.precision != "bf16":
+            return network
+        if self.fusion.setting != "always" or self.real is None:  # only a real module is checked
+            return network.unfused("precision=bf16 is fused only with fusion=always")
+        way = "vmapped" if self.way in DETERMINISTIC else self.way
+        return replace(network, way=way, fusion=replace(self.fusion, autocast=True))
 
     def with_fusion(self, fusion: Fusion) -> Network:
         """Return the network that takes these blocks, or the loop if there are none."""

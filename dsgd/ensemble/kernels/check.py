@@ -10,19 +10,20 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext, redirect_stdout
 from dataclasses import dataclass, field, replace
+from functools import partial
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import is_fatal
-from dsgd.ensemble.kernels.arithmetic import tensor_float
+from dsgd.ensemble.kernels.arithmetic import Arithmetic, tensor_float
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.kernels.plain import Plain
-from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Trial, rows_of
+from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Taken, Trial, rows_of
 from dsgd.ensemble.kernels.vmap import Vmapped, cause_of, fusion_for
 from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.modules.outline import Outline
@@ -41,9 +42,12 @@ if TYPE_CHECKING:
 EXAMPLES = 8
 TOLERANCE = 1e-3  # of a gap; healthy modules mostly stay below 1e-4, and a lost gradient has 1
 # Of a gradient with channels last, whose rounding carries a few inputs of ReLUs across 0. That makes gaps of 0.01.
-# On a GPU it does not apply: a faulty kernel for channels last can stay below it, and float64 takes other kernels.
+# A faulty kernel can stay below it, and on a GPU float64 takes other kernels. There `_gradient_gap` tells them apart.
 KINK_TOLERANCE = 0.1
 FLOOR = 1e-2  # a tensor counts as at least this share of the usual one, since its true gradient may be 0
+NEARBY_POINTS = 8  # at most; in a ResNet-8, rounding crosses a kink at every fourth one
+VANISHING_FLOOR = 0.1  # on a GPU, of a gradient that is only rounding, like that of a bias before batch norm
+BF16_FACTOR, BF16_TOLERANCE = 3, 0.02  # a fused gap to float32 may be this multiple of the loop's, plus this much
 GRADIENT = "the gradient of "
 
 Batches = Callable[[int], Sequence[Examples]]  # two mini-batches of this many examples
@@ -221,11 +225,13 @@ def _with_fusion(verdict: Verdict, network: Network, trial: Trial, examples: int
         gap, name = max(gaps)
         if not (gap <= TOLERANCE or _is_rounding(gaps, tried, trial)):
             return refused(f"the fused pass differs from plain PyTorch by {gap:.1g} in {name}")
+        if network.fusion.autocast and (reason := _fault_in_bf16(tried, trial)):
+            return refused(reason)
     except Exception as error:  # vmap refuses some changes in place, and branches that depend on numbers
         if is_fatal(error):
             raise
         return refused(cause_of(error))
-    fusion = replace(fusion, pools=fusion.pools and _pools(tried, trial))
+    fusion = replace(fusion, pools=fusion.pools and not network.fusion.autocast and _pools(tried, trial))
     return replace(verdict, way="vmapped", gap=gap, fusion=fusion)
 
 
@@ -243,6 +249,54 @@ def _is_rounding(gaps: Sequence[tuple[float, str]], network: Network, trial: Tri
         if not agree(network.layout.leaves(fused), network.layout.leaves(looped)):
             return False
     return True
+
+
+def _gradient_gap(
+    trial: Trial, taken: Taken, found: Tensor, gradient_at: Callable[[Tensor], Tensor]
+) -> tuple[float, str]:
+    """Return the largest gap of a pass's gradient (d,), with its name. `gradient_at` repeats the pass at a row (d,).
+
+    A gap from a kink, such as a ReLU's, recurs at the same parameters and vanishes at most nearby ones. A faulty kernel
+    does not repeat its numbers, or is wrong nearby too. On a GPU, a gap of the first kind gives way to the nearby one.
+    """
+    layout = trial.plain.network.layout
+    vanishing = VANISHING_FLOOR if found.is_cuda else FLOOR
+
+    def largest(gradient: Tensor, wanted: Tensor) -> tuple[float, str]:
+        gaps = _relative(_named(GRADIENT, layout, gradient), _named(GRADIENT, layout, wanted), vanishing)
+        return max(gaps, default=(0.0, GRADIENT))
+
+    first = latest = largest(found, taken.gradient)
+    if first[0] <= TOLERANCE or not found.is_cuda:
+        return first
+    row = taken.before.row
+    for point in range(NEARBY_POINTS):
+        may_be_kink = latest[0] <= KINK_TOLERANCE and largest(gradient_at(row), found)[0] <= TOLERANCE
+        if not may_be_kink:
+            break
+        row, wanted = trial.step_nearby(taken, point)
+        found = gradient_at(row)
+        latest = largest(found, wanted)
+        if latest[0] <= TOLERANCE:
+            return latest
+    return first
+
+
+def _fault_in_bf16(network: Network, trial: Trial) -> str:
+    """Return the reason against fusion if autocast takes it much further from float32 than the loop; else empty."""
+
+    def largest_gaps(way: str) -> dict[str, float]:
+        tried = replace(network, way=way, arithmetic=Arithmetic("bf16"), free=queues())
+        return {name: gap for gap, name in sorted(_training_gaps(tried, trial))}
+
+    looped = largest_gaps("in_turn")
+    # Kinks that either way crosses in a few passes move any gradient, so the loop's usual gap counts for each.
+    usual = median(gap for name, gap in looped.items() if name.startswith(GRADIENT))
+    for name, gap in largest_gaps("vmapped").items():
+        expected = max(looped[name], usual) if name.startswith(GRADIENT) else looped[name]
+        if not gap <= BF16_FACTOR * expected + BF16_TOLERANCE:
+            return f"in bf16 the fused pass differs from plain PyTorch by {gap:.1g} in {name}"
+    return ""
 
 
 def _pools(network: Network, trial: Trial) -> bool:
@@ -301,7 +355,7 @@ def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
     """Yield for each quantity of the trial's last pass, and of the evaluation after it, if channels last gives it."""
     import torch
 
-    taken, layout, buffers = trial.steps[-1][-1], network.layout, network.statistics_layout
+    taken, buffers = trial.steps[-1][-1], network.statistics_layout
     row = taken.before.row
     before, after = (row_of(replica.tensors, buffers, row) for replica in (taken.before, taken.after))
     judge = Worker(network.judging, row)
@@ -311,13 +365,19 @@ def _agreements(network: Network, trial: Trial) -> Iterator[bool]:
     del judge
     yield agree({"": outputs}, {"": trial.outputs[-1]})
 
-    worker, gradient = Worker(network, row), torch.empty_like(row)
-    with worker.with_channels_last(), drawing(taken.seed, row.device):
-        worker.take(row, before)
-        loss = worker.differentiate(network.criterion_of, gradient, *taken.examples)
+    worker = Worker(network, row)
+
+    def step_at(row: Tensor) -> tuple[Tensor, Tensor]:
+        gradient = torch.empty_like(row)
+        with worker.with_channels_last(), drawing(taken.seed, row.device):
+            worker.take(row, before)
+            return worker.differentiate(network.criterion_of, gradient, *taken.examples), gradient
+
+    loss, gradient = step_at(row)
     yield agree({"": loss}, {"": taken.loss})
-    yield agree(layout.leaves(gradient), layout.leaves(taken.gradient), TOLERANCE if row.is_cuda else KINK_TOLERANCE)
     yield not buffers.d or agree(buffers.leaves(worker.kept(row)), buffers.leaves(after))
+    gap, _ = _gradient_gap(trial, taken, gradient, lambda row: step_at(row)[1])
+    yield gap <= (TOLERANCE if row.is_cuda else KINK_TOLERANCE)
 
     def outputs_in_training() -> dict[str, Tensor]:
         with drawing(taken.seed, row.device), torch.no_grad():
@@ -352,11 +412,25 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
     del rows
     for found, wanted in pairs:
         yield from _relative({"the outputs in evaluation mode": found}, {"the outputs in evaluation mode": wanted})
+    yield from _training_gaps(network, trial)
+
+
+def _training_gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
+    """Yield the gaps in the losses, gradients and buffers of the trial's steps."""
+
+    def gradient_at(step: int, replica: int, row: Tensor) -> Tensor:
+        return _step_of(network, trial, step, other_rows={replica: row})[1][replica]
+
+    buffers = network.statistics_layout
     for step, steps in enumerate(trial.steps):
         losses, grads, moved = _step_of(network, trial, step)
         for i, taken in enumerate(steps):
             yield from _relative({"the loss": losses[i]}, {"the loss": taken.loss})
-            yield from _relative(*(_named(GRADIENT, network.layout, one) for one in (grads[i], taken.gradient)))
+            if network.arithmetic.precision == "bf16":
+                wanted = _named(GRADIENT, network.layout, taken.gradient)
+                yield from _relative(_named(GRADIENT, network.layout, grads[i]), wanted)
+            else:
+                yield _gradient_gap(trial, taken, grads[i], partial(gradient_at, step, i))
             if buffers.d:
                 after = row_of(taken.after.tensors, buffers, grads)
                 yield from _relative(_named("", buffers, moved[0][i]), _named("", buffers, after))
@@ -364,13 +438,19 @@ def _gaps(network: Network, trial: Trial) -> Iterator[tuple[float, str]]:
 
 
 def _step_of(
-    network: Network, trial: Trial, step: int, dtype: torch.dtype | None = None
+    network: Network,
+    trial: Trial,
+    step: int,
+    dtype: torch.dtype | None = None,
+    other_rows: Mapping[int, Tensor] | None = None,
 ) -> tuple[Tensor, Tensor, list[Tensor]]:
     """Take a step of the trial in the network's way. Return losses, gradients, and `Pass.moved`."""
     import torch
 
     steps, buffers = trial.steps[step], network.statistics_layout
     matrix = rows_of([taken.before for taken in steps]).to(dtype=dtype)
+    for replica, row in (other_rows or {}).items():
+        matrix[replica] = row
     before = torch.stack([row_of(taken.before.tensors, buffers, matrix) for taken in steps])
     during = Pass(ROWS, step, matrix, before if buffers.d else None)
     x, y = (torch.stack(part) for part in zip(*(taken.examples for taken in steps), strict=True))
@@ -387,15 +467,21 @@ def agree(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor], tolerance: 
     return all(gap <= tolerance for gap, _ in _relative(found, wanted))
 
 
-def _relative(found: Mapping[str, Tensor], wanted: Mapping[str, Tensor]) -> Iterator[tuple[float, str]]:
-    """Yield each tensor's error over its size, both as root mean squares. Numbers that are not finite must be equal."""
+def _relative(
+    found: Mapping[str, Tensor], wanted: Mapping[str, Tensor], vanishing: float = FLOOR
+) -> Iterator[tuple[float, str]]:
+    """Yield each tensor's error over its size, both as root mean squares. Numbers that are not finite must be equal.
+
+    `vanishing` replaces `FLOOR` for a tensor that is below the tolerance of the usual one.
+    """
 
     def size(tensor: Tensor) -> float:
         return float(tensor.detach().nan_to_num(0, 0, 0).norm()) / max(1, tensor.numel()) ** 0.5
 
     sizes = {name: size(tensor) for name, tensor in wanted.items()}
-    floor = FLOOR * median([one for one in sizes.values() if one] or [1e-28])
+    usual = median([one for one in sizes.values() if one] or [1e-28])
     for name, tensor in wanted.items():
+        floor = usual * (vanishing if sizes[name] < TOLERANCE * usual else FLOOR)
         alike = found[name].shape == tensor.shape and found[name].isfinite().equal(tensor.isfinite())
         yield (size(found[name] - tensor) / (sizes[name] + floor) if alike else float("inf")), name
 

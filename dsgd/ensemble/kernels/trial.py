@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
 ROWS = (0, 0), (0, 1)  # seed and number of the two replicas
 LR = 0.1  # of a gradient that is clipped to the length 1, so that no module diverges
+NEARBY = 1e-4  # a relative change of parameters: far above rounding, and far below a step
 TEXTS = 2  # in an evaluation
 
 Examples = tuple["Tensor", "Tensor"]  # inputs (B, ...) and labels (B, ...)
@@ -147,6 +148,17 @@ class Trial:
                 replicas = [taken.after for taken in self.steps[-1]]
             self.habits = self._habits()
         real.learn(self.habits)
+
+    def step_nearby(self, taken: Taken, seed: int) -> tuple[Tensor, Tensor]:
+        """Repeat a step at random parameters near its own, while the module is lent. Return them and their gradient."""
+        import torch
+
+        row = taken.before.row
+        with drawing(seed, row.device):
+            row = row * (1 + NEARBY * torch.randn_like(row))
+        again = self._step(replace(taken.before, origin=row, updates=()), taken.examples, taken.seed)
+        self.real.enter(self.real.start, {})
+        return row, again.gradient
 
     def _other_tensors(self) -> dict[str, Tensor]:
         return {name: one.data for name, one in tensors_of(self.real.module).items() if name not in self.real.leaves}

@@ -64,6 +64,7 @@ class Fusion:
         least: The fewest replicas that do so.
         reason: The reason for the loop.
         pools: Equal replicas may share one copy of their weights.
+        autocast: Training passes are to be fused in bf16, so the check must try that too.
     """
 
     setting: str = "auto"
@@ -71,6 +72,7 @@ class Fusion:
     least: int = 2
     reason: str = ""
     pools: bool = False
+    autocast: bool = field(default=False, repr=False)
 
     def fewest_rows(self, threads: int) -> int:
         """Return the fewest rows that are fused. A module with small blocks gains more from a thread per row."""

@@ -161,7 +161,7 @@ def linear(k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None) ->
     else:
         outputs = torch.bmm(_for_all(k, x), weight.mT)
     if bias is not None:
-        outputs = outputs + bias.reshape(len(bias), 1, -1)
+        outputs = outputs + bias.reshape(len(bias), 1, -1).to(outputs.dtype)  # which autocast may have narrowed
     return outputs.view(len(outputs), *input.shape[1:-1], -1)
 
 

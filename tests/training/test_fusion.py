@@ -251,6 +251,12 @@ def test_bf16_is_fused_on_request_if_the_check_passes_in_it(monkeypatch, passes)
     assert "because in bf16 the fused pass differs" in dsgd.train(run_of(**settings)).execution
 
 
+@pytest.mark.slow
+def test_a_built_in_model_is_checked_before_it_is_fused_in_bf16(passes):
+    result = dsgd.train(run_of("mlp", precision="bf16", dtype="float32", n=2, steps=1, fusion="always"))
+    assert (result.check["way"], passes) == ("vmapped", [(2, 2)])
+
+
 def batch_of(module, rows, examples=4):
     net = network(module, "cross_entropy", torch.randn(4, *SHAPE))
     assert net.way == "vmapped"

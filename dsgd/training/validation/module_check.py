@@ -49,7 +49,9 @@ SAME_NUMBERS = 1e-3  # relative; threads and machines round differently
 
 def real_module(run: Run, module: nn.Module) -> RealModule | None:
     """Return the module that the plain way runs, given the one that was built; None if the run needs no check."""
-    if not (run.plain or is_users(run.model) or why_watched(module, run.loss, later_setting(run, "fusion"))):
+    fusion = later_setting(run, "fusion")
+    fuses_bf16 = fusion == "always" and run.arithmetic.precision == "bf16"
+    if not (run.plain or fuses_bf16 or is_users(run.model) or why_watched(module, run.loss, fusion)):
         return None
     return RealModule(module, declared(ModelTraits, run.model).original, prepare=keeping)
 
@@ -91,7 +93,7 @@ def checked(run: Run, data: DataSet, network: Network, like: torch.Tensor) -> Ne
     if checks.travelled and checks.numbers:
         _check_arrival(run)
     if like.device.type not in checks.verdicts:
-        # Training steps under autocast or the compiler take one replica after another.
+        # Autocast and the compiler limit the ways of training steps.
         training = network.by(run.arithmetic)
         tried = replace(network, way="plain" if run.plain else training.way, fusion=training.fusion)
         tried = replace(tried, pass_size=pass_size_of(run, data))

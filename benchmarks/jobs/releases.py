@@ -96,7 +96,8 @@ def environment(source: Path) -> dict[str, str]:
 
 def output_of(source: Path, folder: Path, *words: str) -> str:
     """Run Python in a folder, and return what it prints."""
-    ended = subprocess.run([sys.executable, *words], cwd=folder, env=environment(source), capture_output=True, text=True)
+    command = [sys.executable, *words]
+    ended = subprocess.run(command, cwd=folder, env=environment(source), capture_output=True, text=True)
     if ended.returncode:
         raise RuntimeError(ended.stderr)
     return ended.stdout

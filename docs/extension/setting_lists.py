@@ -25,6 +25,7 @@ def module() -> str:
     lines += _dictionary("CHOICES", settings_with(Run, "choices"))
 
     defaults = Run().describe()
+    lines.append(f"DEFAULT_LR = {defaults['learning_rate']['lr']!r}")
     lines.append("# Settings that a stored configuration may lack, with the values that its run had.")
     lines += _dictionary(
         "LATER_SETTINGS: dict[str, Any]", {name: defaults[name] for name in settings_with(Run, "since")}

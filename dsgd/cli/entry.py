@@ -5,13 +5,14 @@ Exit status: 0 done (whatever a study's verdicts), 1 a run failed, 2 bad usage, 
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import re
 import sys
 import warnings
 from bdb import BdbQuit
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -62,17 +63,6 @@ class Command(TyperCommand):
         return ["[OPTIONS]", *(str(one.metavar) for one in self.params if one.param_type_name == "argument")]
 
 
-app = typer.Typer(
-    rich_markup_mode=None, pretty_exceptions_enable=False, context_settings={"help_option_names": ["-h", "--help"]}
-)
-topology_app = typer.Typer(rich_markup_mode=None, help="Inspect graphs and their mixing matrices.")
-app.add_typer(topology_app, name="topology")
-for words, command in COMMANDS.items():
-    group, _, name = words.rpartition(" ")
-    (topology_app if group else app).command(name, cls=Command)(command)
-
-
-@app.callback(invoke_without_command=True)
 def dsgd(
     context: typer.Context, version: Annotated[bool, typer.Option("--version", help="Print the version.")] = False
 ) -> None:
@@ -90,11 +80,35 @@ def dsgd(
         print(context.get_help())
 
 
+def _app_with(commands: Mapping[str, Callable[..., Any]]) -> typer.Typer:
+    """Return the command `dsgd` with these subcommands."""
+    help_options = {"help_option_names": ["-h", "--help"]}
+    whole = typer.Typer(rich_markup_mode=None, pretty_exceptions_enable=False, context_settings=help_options)
+    whole.callback(invoke_without_command=True)(dsgd)
+    topology_app = typer.Typer(rich_markup_mode=None, help="Inspect graphs and their mixing matrices.")
+    whole.add_typer(topology_app, name="topology")
+    for words, command in commands.items():
+        group, _, name = words.rpartition(" ")
+        (topology_app if group else whole).command(name, cls=Command)(command)
+    return whole
+
+
+app = _app_with(COMMANDS)
+
+
+def _app_for(typed: Sequence[str]) -> typer.Typer:
+    """Return `app`, or the part of it that these words need. Typer builds the options of all that an app has."""
+    if typed and typed[0] in COMMANDS and " " not in typed[0]:
+        return _app_with({typed[0]: COMMANDS[typed[0]]})
+    return app
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command and return its exit status. Errors take one line each, after the user's frames."""
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that spin while they wait stall a shared machine
+    typed = sys.argv[1:] if arguments is None else arguments
     try:
-        status = app(args=arguments, prog_name="dsgd", standalone_mode=False)
+        status = _app_for(typed)(args=arguments, prog_name="dsgd", standalone_mode=False)
         return status if isinstance(status, int) else 0
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -108,7 +122,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if status == 2:
             from dsgd.cli.guesses import hint_lines
 
-            typed = sys.argv[1:] if arguments is None else arguments
             with suppress(Exception):  # a correction that fails must not hide the error
                 if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
                     # An error's own hint knows only one setting, and may contradict the corrected command.
@@ -173,4 +186,6 @@ def script() -> None:
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(status)
+    if not USER_FILES:  # whose objects may wait for their finalizers
+        gc.freeze()  # Python's last collections would search all of torch's objects
     sys.exit(status)

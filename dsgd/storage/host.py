@@ -6,7 +6,6 @@ import platform
 import subprocess
 import sys
 from functools import cache
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +72,8 @@ def _version(package: str) -> str | None:
 @cache
 def _installed(package: str) -> str | None:
     """Read a package's version from its metadata. Every run of a sweep asks, and parsing them takes milliseconds."""
+    from importlib import metadata  # commands that only read start without it
+
     try:
         return metadata.version(package)
     except metadata.PackageNotFoundError:

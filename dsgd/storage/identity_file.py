@@ -1,4 +1,4 @@
-"""Read the nodes' names in a run's `identity.json`, for readers that know nothing of training."""
+"""Read single facts of a run's `identity.json`, for readers that know nothing of training."""
 
 from __future__ import annotations
 
@@ -14,6 +14,12 @@ IDENTITY = "identity.json"
 def read_node_names(folder: Path) -> tuple[str, ...]:
     """Return the name of each node, which a run records when it starts; empty if it has recorded none."""
     return names_in(read_if_intact(json_in, folder / IDENTITY) or {}, "node_names")
+
+
+def keeps_old_loss(folder: Path) -> bool:
+    """Return True if a run has recorded its identity, but not that its default loss fits the model's outputs."""
+    identity = read_if_intact(json_in, folder / IDENTITY) or {}
+    return (folder / IDENTITY).exists() and identity.get("fits_outputs") is not True
 
 
 def names_in(identity: Mapping[str, Any], key: str) -> tuple[str, ...]:

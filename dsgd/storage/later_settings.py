@@ -16,6 +16,7 @@ CHOICES = {
     "fusion": ("auto", "always", "never"),
     "evaluation": ("auto", "light", "full"),
 }
+DEFAULT_LR = 0.1
 # Settings that a stored configuration may lack, with the values that its run had.
 LATER_SETTINGS: dict[str, Any] = {
     "augment": [],

@@ -8,7 +8,7 @@ from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, finished_runs, network_in, record_of, write_page
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
-from dsgd.recording.stored.opening import comparable_records
+from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
 from dsgd.study.analysis.loading import Reading, count_states, indexed_runs, results_of, run_labels
 from dsgd.study.analysis.selections import recorded_selection

@@ -14,9 +14,9 @@ from dsgd.cli.drawing import create_folder, write_drawing
 from dsgd.cli.options import as_options
 from dsgd.cli.plugins import load_code
 from dsgd.cli.results.load_run import finished_run
+from dsgd.cli.results.option_errors import told_as
 from dsgd.cli.results.paper import check_inches, read_labels
 from dsgd.cli.results.probe import Lines
-from dsgd.cli.results.report import told_as
 from dsgd.config import ConfigError
 from dsgd.errors import InputError
 from dsgd.metrics import Landscape, Snapshot, SpectralDensity

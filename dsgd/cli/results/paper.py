@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.drawing import create_folder
-from dsgd.cli.results.report import naming_network, told_as
+from dsgd.cli.results.option_errors import naming_network, told_as
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.arms import arms_of, texts_of

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import time
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,6 +12,7 @@ from dsgd.cli.output import say
 from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.browser import chromium, print_pdf
 from dsgd.cli.results.next_commands import argument
+from dsgd.cli.results.option_errors import naming_network, told_as
 from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, read
 from dsgd.config.program_parts import program_parts
@@ -30,7 +30,7 @@ from dsgd.training.settings.named_topology import read_topology
 from dsgd.training.settings.problems import REFUSALS, one_line, refuse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from dsgd.reports.figures import Figure
@@ -109,15 +109,6 @@ def export(figures: Sequence[Figure], tables: Sequence[Table], outputs: Outputs,
     return written
 
 
-@contextmanager
-def told_as(option: str, path: Path) -> Iterator[None]:
-    """Raise ConfigError naming the option if its path cannot be written."""
-    try:
-        yield
-    except OSError as error:
-        refuse(f"--{option}", f"{path} cannot be written: {error.strerror}")
-
-
 def check_new_folder(path: Path, option: str) -> None:
     try:
         refuse_occupied(path)
@@ -152,15 +143,6 @@ def record_of(folder: Path, network: str | None = None) -> Record:
 
     with naming_network():
         return record_on(record, network)
-
-
-@contextmanager
-def naming_network() -> Iterator[None]:
-    """Raise ConfigError naming --network if the network is wrong, or a run cannot be timed on it."""
-    try:
-        yield
-    except REFUSALS as error:
-        refuse("--network", str(error).removeprefix("network: "))
 
 
 def network_in(record: Record) -> str:

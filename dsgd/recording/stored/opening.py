@@ -312,8 +312,8 @@ def _subjects(folder: Path, rule: from_0_4.Rule, entries: Sequence[Entry]) -> tu
     return subjects[True], subjects[False]
 
 
-def comparable_records(records: Sequence[Record]) -> list[Record]:
-    """Return records whose configurations differ only where their runs do, whichever versions wrote them."""
+def upgraded_records(records: Sequence[Record]) -> list[Record]:
+    """Return records with complete configurations in one spelling. Readers call `comparable_records`."""
     algorithms = [record.config.get("algorithm") for record in records]
     spelled = [one.get("name") for one in algorithms if isinstance(one, dict) and "compressor" in one]
     comparable = []

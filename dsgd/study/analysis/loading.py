@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
+from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
 from dsgd.storage.later_settings import LATER_SETTINGS
@@ -251,9 +252,6 @@ def results_of(
     records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (), runs: Sequence[StoredRun] = ()
 ) -> Results:
     """Return the histories of the records, named as the `runs` are. Equal settings are told apart by `folder`."""
-    # It loads networkx and scipy, which `import dsgd.study` must not.
-    from dsgd.recording.stored.opening import comparable_records
-
     configs = [record.config for record in comparable_records(records)]
     differing = of_the_run(differences(configs)[0])
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.

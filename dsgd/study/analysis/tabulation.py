@@ -15,6 +15,7 @@ from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, 
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
+from dsgd.storage.later_settings import DEFAULT_LR
 from dsgd.study.analysis.arms import (
     RATES,
     SEED,
@@ -40,7 +41,6 @@ from dsgd.study.analysis.costs import (
 )
 from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
 from dsgd.targets import SECONDS
-from dsgd.training.recipe.learning_rates import Constant
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -301,7 +301,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
     def is_telling(name: str) -> bool:
         values = {value for (value,) in arms.groups([name])}
         if name in RATES:
-            return name in own or bool(values - {Constant().lr, None})
+            return name in own or bool(values - {DEFAULT_LR, None})
         # The parameters of a part belong to its name; a list of all settings has them too.
         return layout.is_list or (len(values) > 1 and (name == "n" or name not in arms.following))
 

@@ -2,6 +2,8 @@
 
 import os
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from dsgd.errors import InputError
 
@@ -32,3 +34,19 @@ def leave_signals_to_parent() -> None:
     """Ignore the signals to a job. The parent either handles one and ends this worker, or dies and takes it along."""
     for number in signals_to_a_job():
         signal.signal(number, signal.SIG_IGN)
+
+
+@contextmanager
+def blocking_interrupts() -> Iterator[None]:
+    """Delay Ctrl-C in the block. A worker that is spawned in it inherits that, and is spared during its imports."""
+    if on_windows():
+        yield
+        return
+    from multiprocessing import resource_tracker
+
+    resource_tracker.ensure_running()  # its start would unblock the signal
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)

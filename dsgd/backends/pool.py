@@ -23,7 +23,7 @@ from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.threads import on_cores, usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.platforms import leave_signals_to_parent, on_windows
+from dsgd.platforms import blocking_interrupts, leave_signals_to_parent, on_windows
 from dsgd.storage.host import environment
 from dsgd.training.provenance import plugins
 
@@ -34,7 +34,12 @@ IDLE = b""  # the message by which a worker asks for the next group
 WARNING = b"!"  # begins a message that needs no reply; no pickle begins so
 WAIT_POLICY = "OMP_WAIT_POLICY"
 LOST = "a worker ended abruptly, likely out of memory; try one worker: --workers 1, in Python workers=1"
+SECONDS_FOR_TRACEBACK = 5.0  # a process that fails to start closes its pipe before it says why
 SECONDS_TO_END = 30.0  # a process that hangs in a GPU's driver outlives a kill
+
+
+class NoWorker(PlaceLost):
+    """No process has survived its start, so no group has begun."""
 
 
 def train_in_pool(
@@ -50,7 +55,7 @@ def train_in_pool(
     A worker that dies or meets a GPU error is replaced, and its group continues once from each checkpoint.
 
     Raises:
-        PlaceLost: Workers die while they start.
+        PlaceLost: Workers die while they start; `NoWorker` if all have.
     """
     import torch
 
@@ -99,6 +104,7 @@ class _Pool:
         self.health = DeviceHealth([*gpus] or [None])
         self.workers: dict[Any, _Worker] = {}  # by pipe
         self.failed_starts = 0  # in a row
+        self.has_begun = False
         self.warned: set[bytes] = set()
 
     def has_work(self) -> bool:
@@ -117,7 +123,7 @@ class _Pool:
                 return
             ours, theirs = context.Pipe()
             process = context.Process(target=_work, args=(theirs, *self.setup, device))
-            with _sleeping_threads():
+            with _sleeping_threads(), blocking_interrupts():
                 process.start()
             theirs.close()
             self.workers[ours] = _Worker(process, ours, device)
@@ -130,6 +136,7 @@ class _Pool:
         try:
             message = worker.pipe.recv_bytes()
         except (EOFError, OSError):
+            worker.process.join(SECONDS_FOR_TRACEBACK)
             self._replace(worker, BackendError(LOST))
             return
 
@@ -152,6 +159,7 @@ class _Pool:
                 self.end(worker)
                 return
             self.failed_starts = 0
+            self.has_begun = True
             self.waiting.remove(worker.group)
             reply = pickled(worker.group.runs)
         with suppress(OSError):  # the next read finds that the worker is gone
@@ -173,7 +181,7 @@ class _Pool:
         if group is None:
             self.failed_starts += counts
             if self.failed_starts > 1:
-                raise PlaceLost(LOST)
+                raise PlaceLost(LOST) if self.has_begun else NoWorker(LOST)
         elif is_assertion(error) or (not group.take_restart(self.receivers[group].saved_step) and counts):
             self.health.forgive(group)
             group.give_up(error)

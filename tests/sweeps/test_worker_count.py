@@ -1,5 +1,7 @@
 """A command trains in as many processes as pay and fit, and its results are those of one process."""
 
+import multiprocessing
+import os
 import sys
 import warnings
 from dataclasses import dataclass
@@ -11,7 +13,8 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.backends import LocalBackend, local
+from dsgd.backends import LocalBackend, local, pool
+from dsgd.cli.train import jobs
 from dsgd.cli.train.jobs import execution_of
 from dsgd.ensemble.threads import thread_count, torch_threads
 from dsgd.study.analysis.keys import Key
@@ -20,6 +23,7 @@ from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.worker_count import automatic_workers, paying_workers
+from dsgd.training import Sgd
 
 
 class Debugged(nn.Linear):
@@ -40,6 +44,12 @@ class Threads:
         return {"threads": thread_count()}
 
 
+@dataclass(frozen=True)
+class ReadInEachProcess:
+    def load(self):
+        return dsgd.Task().data.load()
+
+
 @pytest.mark.parametrize(
     ("seconds", "cores", "workers"),
     [([1] * 6, 2, 1), ([5] * 5, 2, 2), ([1] * 20, 16, 5), ([100, 1], 2, 1), ([100] * 16, 16, 16)],
@@ -57,12 +67,27 @@ def test_a_worker_starts_if_that_shortens_the_job(seconds, cores, workers):
         pytest.param({"steps": 10**5}, "1.1", 2, marks=pytest.mark.slow),
         pytest.param({"steps": 10**5}, "0.3", 1, marks=pytest.mark.slow),
         ({"steps": 10**5, "model": Debugged}, "off", 1),
+        ({"steps": 10**5, "metrics": [Threads()]}, "off", 1),
+        ({"steps": 10**5, "task": dsgd.Task(ReadInEachProcess())}, "off", 1),
     ],
 )
-def test_length_memory_and_breakpoints_decide(settings, memory, workers, monkeypatch):
+def test_length_memory_and_custom_code_decide(settings, memory, workers, monkeypatch):
     monkeypatch.setenv("DSGD_MEMORY", memory)
     stacks = [[dsgd.Run(n=4, seed=seed, **settings)] for seed in range(4)]
     assert automatic_workers(stacks, cores=8, by_runs=0) == workers
+
+
+def test_any_run_that_cannot_be_pickled_keeps_the_job_in_one_process(monkeypatch):
+    @dataclass(frozen=True)
+    class Unpicklable(Sgd):
+        def __reduce__(self):
+            raise TypeError("cannot pickle an open file")
+
+    monkeypatch.setenv("DSGD_MEMORY", "off")
+    stacks = [[dsgd.Run(n=4, steps=10**5, seed=seed)] for seed in range(2)]
+    assert automatic_workers(stacks, cores=2, by_runs=0) == 2
+    unpicklable = dsgd.Run(n=4, steps=10**5, optimizer=Unpicklable())
+    assert automatic_workers([*stacks, [unpicklable]], cores=2, by_runs=0) == 1
 
 
 @pytest.mark.parametrize(
@@ -88,15 +113,14 @@ def test_a_step_takes_threads_by_its_size(monkeypatch):
 
 
 @pytest.mark.slow
-def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
+def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, capsys):
     model = {"name": "cnn", "activation": "relu", "norm": "batch"}
     metrics = ["accuracy", {"name": "explained", "examples": 16}, Threads()]
     settings = {"model": model, "n": 4, "batch_size": 256, "steps": 2, "metrics": metrics, "twins": ["centralized"]}
     job = SweepJob.of({Key(seed=seed): dsgd.Run(**settings, seed=seed) for seed in range(2)})
     histories = []
     for workers in (1, 2):
-        execution = Execution(backend=LocalBackend("cpu"), workers=workers, adapts_workers=True)
+        execution = Execution(backend=LocalBackend("cpu"), workers=workers, runs_a_worker=1, adapts_workers=True)
         with torch_threads(2), pytest.warns(UserWarning, match="from each run") as warned:
             swept = execute(job, tmp_path / str(workers), execution)
         histories.append([(folder / "metrics.jsonl").read_text("utf-8") for folder in swept.folders.values()])
@@ -104,3 +128,30 @@ def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, mo
     assert len(warned) == 1
     assert f'"threads": {min(2, local.usable_cores())}' in histories[0][0]
     assert histories[0] == histories[1]
+
+
+ONLY_IN_DRIVER = """
+import os, pathlib, signal
+
+if os.getppid() == {driver}:
+    os.kill(os.getpid(), signal.SIGINT)
+    pathlib.Path("outlived Ctrl-C").touch()
+    raise RuntimeError("loaded twice")
+
+def net():
+    from torch import nn
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+"""
+
+
+@pytest.mark.slow
+def test_the_command_trains_itself_if_no_process_starts(dsgd_command, own_parts, monkeypatch):
+    monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
+    monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
+    monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
+    monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)  # real starts, in place of forks
+    Path("net.py").write_text(ONLY_IN_DRIVER.format(driver=os.getpid()))
+    status, _, err = dsgd_command("run", "--model", "net.py:net", "task=digits", "n=4", "steps=2", "batch_size=4,8")
+    assert status == 0
+    assert "the processes failed to start" in err
+    assert Path("outlived Ctrl-C").exists()

@@ -15,7 +15,7 @@ from typing import Any
 from dsgd.backends import Backend, BackendTraits, LocalBackend
 from dsgd.backends.devices import gpus_of, holds_much_gpu_memory, release_gpu_memory
 from dsgd.backends.groups import train_group
-from dsgd.backends.pool import train_in_pool
+from dsgd.backends.pool import NoWorker, train_in_pool
 from dsgd.backends.recording import replay
 from dsgd.backends.restarts import Restartable
 from dsgd.backends.session import reusing_workers
@@ -334,9 +334,14 @@ class KeptRuns(Execution):
                 say(f"{workers} processes train the runs; --workers sets their number")
         if workers > 1:
             release_gpu_memory()
-            train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
-        else:
-            self._train_here(stacks, wish, errors)
+            try:
+                train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)
+                return
+            except NoWorker:
+                if not self.adapts_workers or gpus:
+                    raise
+                say("warning: the processes failed to start, so this one trains the runs; --workers 1 starts none")
+        self._train_here(stacks, wish, errors)
 
     def _train_here(self, stacks: Sequence[RecordedStack], wish: Wish, errors: Mapping[str, str]) -> None:
         """Train the stacks one after another. Once this process has lost its GPU, a worker takes over if it can."""

@@ -9,11 +9,12 @@ from dsgd.errors import ignoring_errors
 from dsgd.introspection.debugging import has_breakpoint
 from dsgd.training.engine.effort import Pace
 from dsgd.training.memory.room import fitting_processes
-from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.provenance.own_parts import OwnPart, own_parts
 from dsgd.training.run import Run
 from dsgd.training.validation.weightless import weightless
 
 SECONDS_TO_START = 4.0  # of a process that imports torch, in the units of `Pace`
+OF_DATA = (".data", ".source")  # the ends of the places that hold a data source
 
 Stacks = Sequence[Sequence[Run]]
 
@@ -25,9 +26,11 @@ def automatic_workers(stacks: Stacks, cores: int, by_runs: int) -> int:
         return 1
     # A run that cannot be estimated, or sent to a worker, trains in this process. There it also reports its own error.
     with ignoring_errors():
-        wanted = min(most, max(by_runs, paying_workers(_seconds(stacks), most)))
-        if wanted > 1 and not any(has_breakpoint(part) for part in _custom_parts(stacks)):
-            pickled(stacks[0])
+        parts = {id(part.value): part for stack in stacks for part in own_parts(stack[0])}.values()
+        paying = 1 if any(map(_may_use_files, parts)) else paying_workers(_seconds(stacks), most)
+        wanted = min(most, max(by_runs, paying))
+        if wanted > 1 and not any(has_breakpoint(part.value) for part in parts):
+            _check_pickles(stacks)
             return fitting_processes(stacks, wanted)
     return 1
 
@@ -53,8 +56,18 @@ def _seconds(stacks: Stacks) -> list[float]:
     return seconds
 
 
-def _custom_parts(stacks: Stacks) -> list[object]:
-    parts = {}
+def _may_use_files(part: OwnPart) -> bool:
+    """Return True for a custom task or metric. Each process would read its own data, or overwrite the others' log."""
+    if part.place.startswith("task") and part.place.endswith(OF_DATA):
+        return "__reduce__" not in vars(type(part.value))  # by which the task of `--data` brings its examples
+    return part.place.startswith("metrics")
+
+
+def _check_pickles(stacks: Stacks) -> None:
+    """Raise an error if a run cannot be sent to a worker. Runs with the same data and custom components count once."""
+    distinct = {}
     for run, *_ in stacks:
-        parts |= {id(part.value): part.value for part in own_parts(run)}
-    return [*parts.values()]
+        kinds = tuple(repr(part.value) for part in own_parts(run))
+        distinct[repr(run.task.data), kinds] = run
+    for run in distinct.values():
+        pickled(run)

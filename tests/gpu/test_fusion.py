@@ -68,6 +68,7 @@ def test_rounding_costs_a_cnn_with_batch_norm_no_fast_path(name, seed):
 FAULTY_PASSES = {  # by the step, and the number of earlier fused passes
     "one step": lambda step, earlier: step == 1,
     "once": lambda step, earlier: earlier == 0,
+    "twice": lambda step, earlier: earlier < 2,
     "every other": lambda step, earlier: earlier % 2 == 1,
 }
 

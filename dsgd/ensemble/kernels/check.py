@@ -256,8 +256,8 @@ def _gradient_gap(
 ) -> tuple[float, str]:
     """Return the largest gap of a pass's gradient (d,), with its name. `gradient_at` repeats the pass at a row (d,).
 
-    A gap from a kink, such as a ReLU's, recurs at the same parameters and vanishes at most nearby ones. A faulty kernel
-    does not repeat its numbers, or is wrong nearby too. On a GPU, a gap of the first kind gives way to the nearby one.
+    A gap from a kink, such as a ReLU's, recurs at the same parameters and vanishes at most nearby ones. On a GPU,
+    it gives way to the nearby gap. A fault passes for a kink only if it too depends on the parameters' last digits.
     """
     layout = trial.plain.network.layout
     vanishing = VANISHING_FLOOR if found.is_cuda else FLOOR
@@ -269,7 +269,7 @@ def _gradient_gap(
     first = latest = largest(found, taken.gradient)
     if first[0] <= TOLERANCE or not found.is_cuda:
         return first
-    row = taken.before.row
+    row, original = taken.before.row, found
     for point in range(NEARBY_POINTS):
         may_be_kink = latest[0] <= KINK_TOLERANCE and largest(gradient_at(row), found)[0] <= TOLERANCE
         if not may_be_kink:
@@ -277,8 +277,9 @@ def _gradient_gap(
         row, wanted = trial.step_nearby(taken, point)
         found = gradient_at(row)
         latest = largest(found, wanted)
-        if latest[0] <= TOLERANCE:
-            return latest
+        if latest[0] <= TOLERANCE:  # a fault of a few passes may have ended meanwhile
+            recurs = largest(gradient_at(taken.before.row), original)[0] <= TOLERANCE
+            return latest if recurs else first
     return first
 
 

@@ -113,6 +113,7 @@ GROUPED = {
     "batch norm without buffers": {"model": lambda: Net(nn.BatchNorm1d(32, track_running_stats=False))},
     "dropout": {"model": lambda: Net(nn.Dropout())},
     "weak use of the batch size": {"model": lambda: Net(lambda h: h * (1 + 1e-7 * len(h)))},
+    "branch on the batch size": {"model": lambda: Net(lambda h: h * (2 if len(h) not in (1, 8, 16) else 1))},
     "interaction at larger weights": {"model": lambda: Net(lambda h: h / h.norm().clamp(min=1e3))},
     "loop over replicas": {"model": Net, "fusion": "never"},
     "loss of a batch": {"loss": Centred()},

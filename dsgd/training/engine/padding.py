@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import cached_property
+from itertools import product
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -80,7 +82,7 @@ class PaddingRule:
 
     def __init__(self, run: Run, data: DataSet, network: Network) -> None:
         self.run, self.data, self.network = run, data, network
-        self._trials: dict[int, bool] = {}  # by batch size
+        self._trials: dict[tuple[int, int], bool] = {}  # by a mini-batch's size without and with padding
 
     def pads(self, sampler: Sampler) -> bool:
         """Return True if the sampler's mini-batches differ in size, and should be padded to the batch size."""
@@ -93,9 +95,11 @@ class PaddingRule:
             return False
         if self.network.way in BY_EXAMPLE:
             return True
-        if sampler.batch_size not in self._trials:
-            self._trials[sampler.batch_size] = self._ignores_padding(sampler.batch_size)
-        return self._trials[sampler.batch_size]
+        width = sampler.batch_size
+        sizes = {1, *map(sampler.size_of, range(sampler.n))} - {width}
+        if untried := [size for size in sizes if (size, width) not in self._trials]:
+            self._trials |= dict.fromkeys(product(untried, [width]), self._ignores_padding(untried, width))
+        return all(self._trials[size, width] for size in sizes)
 
     def _has_loss_per_example(self) -> bool:
         """Return True for a loss of dsgd or torch, and for a user's that vmap calls on one example at a time."""
@@ -141,7 +145,7 @@ class PaddingRule:
         chosen = np.linspace(0, len(train) - 1, count).astype(np.int64)
         return torch.from_numpy(train.x[chosen]).to(like), torch.from_numpy(train.y[chosen]).to(like.device)
 
-    def _ignores_padding(self, width: int) -> bool:
+    def _ignores_padding(self, sizes: Sequence[int], width: int) -> bool:
         """Try the module in float64, where even a weak interaction of its examples stands out from rounding."""
         import torch
 
@@ -149,7 +153,8 @@ class PaddingRule:
         row.add_(normal_rows(torch.empty_like(row), ((0, 0),), "padding", 0), alpha=0.01)  # no layer is 0
         try:
             with drawing(0, row.device), filtered_warnings("ignore"):
-                return _keeps_examples_apart(replace(self.network, widens=True), row[0], *self._examples(width, row))
+                x, y = self._examples(width, row)
+                return _keeps_examples_apart(replace(self.network, widens=True), row[0], x, y, sizes)
         except Exception as error:  # such as that of batch normalization on one example
             if is_fatal(error):
                 raise
@@ -186,8 +191,8 @@ def _suits_network(network: Network) -> bool:
     return network.way in (*BY_EXAMPLE, "vmapped")
 
 
-def _keeps_examples_apart(network: Network, row: Tensor, x: Tensor, y: Tensor) -> bool:
-    """Return True if the first examples have the same loss and gradient alone, and before others of weight zero."""
+def _keeps_examples_apart(network: Network, row: Tensor, x: Tensor, y: Tensor, sizes: Sequence[int]) -> bool:
+    """Return True if so many examples have the same loss and gradient alone, and before others of weight zero."""
     import torch
 
     worker = Worker(network, row)
@@ -199,7 +204,7 @@ def _keeps_examples_apart(network: Network, row: Tensor, x: Tensor, y: Tensor) -
         grads = torch.autograd.grad(loss, worker.parameters, materialize_grads=True)
         return {"": loss, **dict(zip(network.layout.names, grads, strict=True))}
 
-    for size in {1, (len(x) + 1) // 2}:
+    for size in sizes:
         if not agree(loss_and_gradients(size, len(x)), loss_and_gradients(size, size), TOLERANCE):
             return False
 

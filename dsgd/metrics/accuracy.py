@@ -46,7 +46,7 @@ class Accuracy:
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas, which takes a fraction of the time
     - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit
-    - `light`: measure lightly (None: in runs by epochs or rounds)
+    - `light`: measure lightly (None: as the run's `evaluation` says)
     - `sample`: the number of test examples in `test_sample`
     - `only_sample`: before the end, evaluate only the mean model and the twins, and only on `test_sample`
     - `final_twins`: the names of twins that are evaluated only at the end of the run

@@ -113,7 +113,7 @@ class Snapshot:
         peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
         replicas: The number of each row's replica, if they are not 0 to n - 1.
         losses: Each replica's sum of mini-batch losses and their number (n, 2), since a metric last read them.
-        by_epochs: True while a run by epochs or rounds is trained, which measures lightly.
+        by_epochs: True while a run with light evaluation is trained, by default one by epochs or rounds.
         last: False if more steps follow.
         local_parameters: The patterns for the names of the parameters that stay with their replica.
         validation: The validation examples, if the data have some.

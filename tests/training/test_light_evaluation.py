@@ -12,6 +12,7 @@ from dsgd.metrics import accuracy
 from dsgd.training.engine.effort import evaluated_examples
 from dsgd.training.engine.evaluation import measuring_time
 from dsgd.training.engine.loop import metrics_due
+from dsgd.training.validation.weightless import weightless
 
 SMALL = {"model": "linear", "n": 4, "batch_size": 8}
 NOTE = "evaluation will take longer than training"
@@ -112,6 +113,21 @@ def test_the_advice_precedes_the_first_evaluation_and_ends_when_it_is_followed(m
     (remedy,) = re.findall(rf"{NOTE}.* set (\S+),", said_by())
     assert load_config({"task": "digits"}, shlex.split(remedy)) == eval(f"dsgd.Run({remedy})")
     assert NOTE not in said_by(**eval(f"dict({remedy})"))
+
+
+def test_the_advice_names_no_setting_that_the_run_refuses(monkeypatch):
+    @dataclass(frozen=True)
+    class Generated(dsgd.Run):
+        pass
+
+    def advice(run):
+        return measuring_time.evaluation_advice(run, weightless(run))
+
+    monkeypatch.setattr(measuring_time, "LEAST_GUESSED_SECONDS", 0)
+    assert "accuracy's parameter light" in advice(Generated(steps=2))
+    assert 'evaluation="light"' in advice(dsgd.Run(steps=2, keep_best="test_accuracy_mean_model"))
+    assert not advice(dsgd.Run(steps=2, keep_best=ON_ALL_TESTS))
+    assert not advice(dsgd.Run(steps=2, early_stopping={"monitor": "train_loss_mean_model", "patience": 1}))
 
 
 @pytest.mark.slow

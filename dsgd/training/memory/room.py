@@ -23,6 +23,7 @@ from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, 
 from dsgd.training.run import FULL, Run
 from dsgd.training.spec import staleness_limit
 from dsgd.training.validation.weightless import layout_of, weightless
+from topologies import Mean
 
 if TYPE_CHECKING:
     import torch
@@ -204,7 +205,7 @@ def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
 
     data = run.task.data.load()
     # A user's algorithm may keep an ensemble for each neighbour of the best connected replica.
-    degree = 0 if is_built_in(type(run.scheme)) else int(np.diff(run.topology(0).sparse().indptr).max())
+    degree = 0 if is_built_in(type(run.scheme)) else _largest_degree(run)
     numbers = (MOST_ENSEMBLES + 4 * degree) * (1 + len(run.twins)) * n * layout.d
     # A worker may receive all replicas: from its neighbours, or for a metric.
     numbers += 3 * run.n * layout.d * (n < run.n)
@@ -226,6 +227,11 @@ def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
     deriving = min(probed, len(data.train)) * sum(widths) * TENSORS_A_LAYER * 4  # twice, and in float64
     numbers += positions * max(training, measuring, deriving) + mini_batch_numbers(run, data, n)
     return numbers * getattr(torch, run.dtype).itemsize + data_bytes(run, data, cuda)[1]
+
+
+def _largest_degree(run: Run) -> int:
+    w = run.topology(0)
+    return w.n if isinstance(w, Mean) else int(np.diff(w.sparse().indptr).max())
 
 
 def in_parts(found: Footprint) -> str:

@@ -13,13 +13,17 @@ from typing import TYPE_CHECKING
 from dsgd.metrics import Accuracy
 from dsgd.training.engine.effort import FORWARD, Pace, evaluated_examples, evaluations_of, examples_a_step
 from dsgd.training.run import Run
-from dsgd.training.settings.length import LIGHT_INTERVALS, evaluates_lightly
+from dsgd.training.settings.best import criterion_of
+from dsgd.training.settings.length import COPIED, LIGHT_INTERVALS, evaluates_lightly
+from dsgd.training.settings.run_fields import stopping_rule
+from dsgd.training.settings.run_subclasses import is_namesake
 
 if TYPE_CHECKING:
     from torch import nn
 
 SLOW_MEASURING = "slow_measuring"  # the event
 COSTLY_EVALUATION = "costly_evaluation"  # the event before the first step
+ONLY_AT_END = {"train", "replicas", "own", "generalization"}  # words in the names of such columns
 LEAST_GUESSED_SECONDS = 10.0  # of all evaluations
 LEAST_SECONDS = 20.0  # of measuring; to save fewer is not worth a message
 
@@ -63,14 +67,23 @@ class MeasuringTime:
 
 def _may_be_lighter(run: Run) -> bool:
     follows_run = any(isinstance(metric, Accuracy) and metric.light is None for metric in run.metrics)
-    return follows_run and not evaluates_lightly(run)
+    return follows_run and not evaluates_lightly(run) and not _watches_full_evaluation(run)
+
+
+def _watches_full_evaluation(run: Run) -> bool:
+    """Return True if `keep_best` or `early_stopping` reads a column that a light evaluation has only at the end."""
+    rule = stopping_rule(run)
+    watched = criterion_of(run.keep_best), criterion_of(rule.monitor) if rule else None
+    return any(ONLY_AT_END.intersection(criterion.column.split("_")) for criterion in watched if criterion)
 
 
 def _remedy(run: Run) -> str:
     """Name the settings that would help this run."""
     remedies = []
     if _may_be_lighter(run):
-        remedies.append('set evaluation="light"')  # Python and a shell both read this spelling
+        # Python and a shell both read this spelling. A subclass with a generated constructor has no such setting.
+        has_setting = COPIED in vars(run) and not is_namesake(run, "evaluation")
+        remedies.append('set evaluation="light"' if has_setting else "set accuracy's parameter light to true")
     if any(metric.every is None for metric in run.metrics):
         remedies.append(f"raise measure_every from {run.measure_every}")
     if any(metric.every for metric in run.metrics):

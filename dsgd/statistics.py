@@ -411,12 +411,12 @@ def _interval(values: Sequence[float], method: str | None, level: float = 0.95) 
 
 
 def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:
-    reach = critical_t(len(numbers) - 1, level) * numbers.std(ddof=1) / math.sqrt(len(numbers))
+    reach = _critical_t(len(numbers) - 1, level) * numbers.std(ddof=1) / math.sqrt(len(numbers))
     return float(numbers.mean() - reach), float(numbers.mean() + reach)
 
 
 @cache
-def critical_t(freedom: int, level: float) -> float:
+def _critical_t(freedom: int, level: float) -> float:
     """Return the t with P(|T| <= t) = level for Student's T. Importing scipy's would take a third of `dsgd table`."""
     low, high = 0.0, math.pi / 2
     while low < (angle := (low + high) / 2) < high:

@@ -11,7 +11,7 @@ from dsgd.statistics import (
     LEVEL,
     Claim,
     Interval,
-    critical_t,
+    _critical_t,
     equivalence_p,
     holm,
     judge,
@@ -47,7 +47,7 @@ def test_the_critical_t_is_scipy_s(level):
     from scipy.special import stdtrit
 
     for freedom in (*range(1, 12), 99, 100, 999):
-        assert critical_t(freedom, level) == pytest.approx(stdtrit(freedom, (1 + level) / 2), rel=1e-10)
+        assert _critical_t(freedom, level) == pytest.approx(stdtrit(freedom, (1 + level) / 2), rel=1e-10)
 
 
 def test_one_value_has_no_interval_and_equal_ones_have_one_of_no_width():

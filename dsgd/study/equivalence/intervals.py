@@ -9,7 +9,7 @@ from statistics import NormalDist, fmean
 
 import numpy as np
 
-from dsgd.statistics import FEW_SEEDS, Interval, critical_t
+from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.findings import paired_interval
 
 
@@ -59,6 +59,8 @@ def error_of_test_set(scores: np.ndarray, examples: int) -> float:
 
 def ratio_of_means(numerators: Sequence[float], denominators: Sequence[float]) -> Interval:
     """Return the ratio of two paired means with Fieller's 95 % interval, without limits if the divisor may be 0."""
+    from scipy.special import stdtrit
+
     n = len(denominators)
     if not n or not fmean(denominators):
         return Interval(None, None, None, 0)
@@ -67,7 +69,7 @@ def ratio_of_means(numerators: Sequence[float], denominators: Sequence[float]) -
     if n < 2:
         return Interval(ratio, None, None, n)
     # A t-test accepts that numerators - r * denominators has the mean 0 where a r² - 2 b r + c <= 0.
-    errors = critical_t(n - 1, 0.95) ** 2 * np.cov(numerators, denominators) / n
+    errors = stdtrit(n - 1, 0.975) ** 2 * np.cov(numerators, denominators) / n
     (c, b), (_, a) = (np.outer(means, means) - errors).tolist()
     if a <= 0:
         return Interval(ratio, None, None, n)

@@ -14,7 +14,6 @@ import numpy.typing as npt
 
 from dsgd.metrics.metric import Values
 from dsgd.metrics.peers import ALONE, Peers
-from dsgd.statistics import critical_t
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -185,8 +184,10 @@ def _square(products: Products) -> float:
 
 def _squared_margins(*products: Products) -> Products:
     """Return the jackknife's covariance matrix of the `_square` of each argument, times Student's quantile squared."""
+    from scipy.special import stdtrit  # importing scipy.stats takes a second
+
     k = max(map(len, products))
     without = [
         [_square(np.delete(np.delete(np.broadcast_to(one, (k, k)), i, 0), i, 1)) for i in range(k)] for one in products
     ]
-    return critical_t(k - 1, LEVEL) ** 2 * (k - 1) * np.atleast_2d(np.cov(without, bias=True))
+    return float(stdtrit(k - 1, (1 + LEVEL) / 2)) ** 2 * (k - 1) * np.atleast_2d(np.cov(without, bias=True))

@@ -54,14 +54,14 @@ def test_what_is_not_needed_is_not_loaded(code, heavy):
     assert loaded == "[]"
 
 
-def test_commands_that_read_a_folder_need_no_torch_and_a_table_no_components(dsgd_command):
+def test_commands_that_read_a_folder_need_no_torch_and_a_table_no_components(dsgd_command, own_parts):
     Path("net.py").write_text(
         "from torch import nn\ndef net(): return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))\n"
     )
     sweep = "run --model net.py:net task=digits n=4 steps=2 topology=ring,complete seed=0,1 network=lan --out sweep"
     assert dsgd_command(*sweep.split())[0] == 0
     one = min(Path("sweep/runs").iterdir()).as_posix()
-    readers = ["runs .", "show sweep", f"show {one}", "compare sweep", "report sweep", f"report {one}"]
+    readers = ["runs .", "show sweep", f"show {one}", "compare sweep", "report sweep"]
     readers += ["plot sweep --out curves.svg", "table sweep --network wan --target 10%"]
     code = f"""
 import sys

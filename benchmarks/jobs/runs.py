@@ -25,12 +25,13 @@ from ..workloads import LR, Workload
 from .rows import Pair, row
 
 WORKLOAD = Workload("lenet", 16, 8)
-DEFAULT = "`steps=469`"
+DEFAULT, LIGHT, EPOCHS = "`steps=469`", "`steps=469 evaluation=light`", "`epochs=10`"
 LENGTHS: dict[str, dict[str, Any]] = {
-    "`steps=469 evaluation=light`": {"steps": 469, "evaluation": "light"},
-    "`epochs=10`": {"epochs": 10},
     DEFAULT: {"steps": 469},
+    LIGHT: {"steps": 469, "evaluation": "light"},
+    EPOCHS: {"epochs": 10},
 }
+ROUNDS_PER_LONG_RUN = 3  # such a run takes minutes, in which it alternates with the plain model
 STEPS_PER_TURN = 50  # of the run
 PLAIN_STEPS_PER_TURN = 8
 
@@ -82,9 +83,12 @@ def whole_runs(rounds: int) -> Iterator[str]:
     keep_freed_memory()  # for all contenders
     with torch_threads(1):
         dsgd.train(run_of(steps=2, metrics=[]), device="cpu")
-        for _ in range(rounds):
-            for name, length in LENGTHS.items():
-                pairs[name].append(beside_one_model(run_of(**length)))
+        for turn in range(rounds):
+            pairs[LIGHT].append(beside_one_model(run_of(**LENGTHS[LIGHT])))
+            if turn % ROUNDS_PER_LONG_RUN:
+                continue
+            for name in (EPOCHS, DEFAULT):
+                pairs[name].append(beside_one_model(run_of(**LENGTHS[name])))
             if "pfl" in peers.available():
                 ours, _ = pairs[DEFAULT][-1]
                 with_pfl.append((seconds_of_pfl(run_of(**LENGTHS[DEFAULT])), ours))

@@ -140,10 +140,10 @@ class _Pool:
             self._replace(worker, BackendError(LOST))
             return
 
-        if message.startswith(WARNING):
+        if message[:1] == WARNING:
             if message not in self.warned:
                 self.warned.add(message)
-                warnings.showwarning(*pickle.loads(message.removeprefix(WARNING)))
+                warnings.showwarning(*pickle.loads(message[1:]))
             return
         if worker.group and message != IDLE:
             reply = self.receivers[worker.group].answer(message)

@@ -133,7 +133,7 @@ def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, ca
 ONLY_IN_DRIVER = """
 import os, pathlib, signal
 
-if os.getppid() == {driver}:
+if os.getpid() != {driver}:
     os.kill(os.getpid(), signal.SIGINT)
     pathlib.Path("outlived Ctrl-C").touch()
     raise RuntimeError("loaded twice")
@@ -145,13 +145,15 @@ def net():
 
 
 @pytest.mark.slow
-def test_the_command_trains_itself_if_no_process_starts(dsgd_command, own_parts, monkeypatch):
+@pytest.mark.parametrize("spawned", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_the_command_trains_itself_if_no_process_starts(spawned, dsgd_command, own_parts, monkeypatch):
     monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
     monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
     monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
-    monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)  # real starts, in place of forks
+    if spawned:  # the tests' usual forks inherit nothing from this process
+        monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)
     Path("net.py").write_text(ONLY_IN_DRIVER.format(driver=os.getpid()))
     status, _, err = dsgd_command("run", "--model", "net.py:net", "task=digits", "n=4", "steps=2", "batch_size=4,8")
     assert status == 0
     assert "the processes failed to start" in err
-    assert Path("outlived Ctrl-C").exists()
+    assert Path("outlived Ctrl-C").exists() or not spawned

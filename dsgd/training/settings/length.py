@@ -98,7 +98,7 @@ def counted_fields(settings: Mapping[str, Any]) -> tuple[str, ...]:
 
 def counted_in(run: Any) -> tuple[str, ...]:
     """Return the `counted_fields` of a run."""
-    return counted_fields(run._budgets | {"evaluation": later_setting(run, "evaluation")})
+    return counted_fields(run._budgets) + counted_fields({"evaluation": later_setting(run, "evaluation")})
 
 
 def counts_interval(run: Any) -> bool:

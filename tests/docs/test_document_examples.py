@@ -31,6 +31,7 @@ NOT_RUN = {
     r"dsgd run ring\.yaml backend=ray|.*backend\.address=auto": "needs a Ray cluster: tests/backends",
     r"dsgd study (equivalence|topology_comparison|global_merging)": "takes minutes; tests/study/test_studies.py",
     r"dsgd (study headline|run docs/examples/fine_tuning|plot runs/low-rate)": "tests/docs/test_paper_guide.py",
+    r"dsgd equivalence experiments/results/": "takes an hour; tests/experiments/test_results_in_readme.py",
     r"torchrun |python docs/examples/": "needs several ranks: tests/parallel",
     r"dsgd run task=libsvm ": "needs the files of a9a: tests/data/test_libsvm.py",
     r"dsgd resume ": "needs a run that was interrupted: tests/resume",

@@ -1,4 +1,4 @@
-"""Time whole jobs. It needs Linux, a git clone, Fashion-MNIST (`make data`), and half an hour on a quiet machine.
+"""Time whole jobs. It needs Linux, a git clone, Fashion-MNIST (`make data`), and an hour on a quiet machine.
 
 python -m benchmarks.jobs                  # all parts
 python -m benchmarks.jobs runs commands    # some of: runs, optimizer, commands, steps, memory

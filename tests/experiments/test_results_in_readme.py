@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from dsgd import Run
 from dsgd.statistics import Interval, shown
+from dsgd.storage.safe_yaml import read_file
 
 ROOT = Path(__file__).parents[2]
 RESULTS = ROOT / "experiments" / "results"
@@ -94,6 +96,19 @@ def test_numbers_of_a_row_are_committed_estimates(study, says):
     assert numbers_in(says) <= rounded(one["estimate"] for one in claims(study).values())
 
 
+def test_the_section_on_dsgd_ac_has_the_committed_answer_and_configuration():
+    section = README.partition("## The recipe of DSGD-AC")[2].partition("\n## ")[0]
+    answer = json.loads((RESULTS / "dsgd_ac.json").read_text("utf-8"))
+    cells = dict(answer["table"])
+    for row in ("test accuracy", "test loss", "training loss", "sharpness"):
+        values = [cells[f"{row}: {model}"] for model in ("D-SGD", "centralized", "SAM twin")]
+        assert f"| {' | '.join([row, *values])} |" in section
+    assert {*re.findall(r"[+\d.]+(?: %)? \[[+\d., ]+\]", section)} <= {*cells.values()}
+
+    run = Run(**read_file(RESULTS / "dsgd_ac.yaml"))
+    assert (run.n, run.batch_size, run.epochs, run.task.data.train_size) == (8, 16, 50, 4096)
+
+
 def test_readme_has_one_figure_and_three_findings():
     assert (ROOT / "README.md").read_text("utf-8").count("![") == 1
     assert len(FINDINGS) == 3
@@ -174,12 +189,11 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
     assert {one["verdict"] for one in found} == {"supported"}
 
 
-def test_the_speed_in_readme_is_that_of_the_committed_benchmark():
-    rows = json.loads((ROOT / "benchmarks" / "results" / "speed.json").read_text("utf-8"))["rows"]
-    workload = {"model": "lenet", "n": 64, "batch_size": 8, "graph": "ring", "threads": 1}
-    (row,) = (row for row in rows if workload.items() <= row.items())
-    peers = row["times_faster_than"]
+def test_the_speed_in_readme_is_that_of_the_benchmark_of_whole_jobs():
+    page = (ROOT / "docs" / "background" / "performance.md").read_text("utf-8")
+    ratios = dict(re.findall(r"^\| `(.*?)`.* \| one model \| ([\d.]+) \|", page, re.M))
+    (of_pfl,) = re.findall(r"pfl-research.* \| dsgd \| ([\d.]+) \|", page)
     text = " ".join((ROOT / "README.md").read_text("utf-8").split())
-    assert f"takes {row['over_centralised']:.1f} times as long as one" in text
-    assert f"takes {peers['pfl']:.1f} times as long as dsgd" in text
-    assert peers["pfl"] < peers["gossipy"]
+    assert f"ten epochs takes {ratios['epochs=10']} times as long" in text
+    assert f"take {ratios['steps=469']} times as long, or {ratios['steps=469 evaluation=light']} times" in text
+    assert f"pfl-research takes {of_pfl} times as long as dsgd" in text

@@ -27,7 +27,7 @@ assert main(["run", "--help"]) == 0
 assert main(["list", "models"]) == 0
 assert main(["run", "task=digits", "task.partition=shards", "batch_size=1000"]) == 2
 """
-TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2"]
+TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2", "metrics=[stability_edge]"]
 EMPTY_FOLDER = "import os, tempfile; os.chdir(tempfile.mkdtemp())"
 
 LIGHT = {  # code -> what it must not load

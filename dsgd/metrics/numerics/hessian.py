@@ -207,7 +207,7 @@ class Hessian:
                     progress.graphs[part] = at, gradient
                 for i, v in enumerate(directions if gradient.requires_grad else ()):  # else the loss is linear
                     again = keep or i + 1 < len(directions)
-                    out[i] += torch.autograd.grad(gradient, at, v, retain_graph=again, materialize_grads=True)[0]
+                    out[i] += _gradient_along(gradient, v, at, retain_graph=again)
                 del at, gradient  # before the next part's activations
         except (RuntimeError, ValueError) as error:
             if not rewriting or is_fatal(error):
@@ -228,7 +228,7 @@ class Hessian:
         self._progress.values[part] = value.detach()
         # `once_differentiable` leaves its mark only if the incoming gradient has a graph.
         one = torch.ones_like(value, requires_grad=True)
-        (gradient,) = torch.autograd.grad(value, at, one, create_graph=True, materialize_grads=True)
+        gradient = _gradient_along(value, one, at, create_graph=True)
         check_differentiable(gradient)
         return at, gradient
 
@@ -239,6 +239,13 @@ class Hessian:
     def trace_h_xi(self, deviations: Tensor) -> float:
         """Return tr(H Xi), Xi the covariance of replicas at these deviations (n, d) from their mean."""
         return float(self.forms(deviations).mean())
+
+
+def _gradient_along(outputs: Tensor, vector: Tensor, at: Tensor, **graph: bool) -> Tensor:
+    """Return the vector-Jacobian product. Given `grad_outputs`, torch would take a second to import sympy."""
+    import torch
+
+    return torch.autograd.grad((outputs * vector).sum(), at, materialize_grads=True, **graph)[0]
 
 
 def _gradient_at(loss: Loss, row: Tensor, context: Context = nullcontext) -> Tensor:

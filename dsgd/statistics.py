@@ -418,6 +418,8 @@ def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:
 @cache
 def _critical_t(freedom: int, level: float) -> float:
     """Return the t with P(|T| <= t) = level for Student's T. Importing scipy's would take a third of `dsgd table`."""
+    if not 0 <= level < 1:
+        return math.inf if level == 1 else math.nan
     low, high = 0.0, math.pi / 2
     while low < (angle := (low + high) / 2) < high:
         if _t_coverage(freedom, angle) < level:

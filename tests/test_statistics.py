@@ -42,12 +42,13 @@ def test_a_t_interval_worked_by_hand():
     assert interval.half_width == pytest.approx(reach, rel=1e-10)
 
 
-@pytest.mark.parametrize("level", [0.5, 0.9412, 0.95, 0.999])
+@pytest.mark.parametrize("level", [0.5, 0.9412, 0.95, 0.999, 1, 95, math.nan])
 def test_the_critical_t_is_scipy_s(level):
     from scipy.special import stdtrit
 
     for freedom in (*range(1, 12), 99, 100, 999):
-        assert _critical_t(freedom, level) == pytest.approx(stdtrit(freedom, (1 + level) / 2), rel=1e-10)
+        wanted = math.inf if level == 1 else stdtrit(freedom, (1 + level) / 2)
+        assert _critical_t(freedom, level) == pytest.approx(wanted, rel=1e-10, nan_ok=True)
 
 
 def test_one_value_has_no_interval_and_equal_ones_have_one_of_no_width():

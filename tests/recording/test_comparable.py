@@ -49,14 +49,23 @@ def test_runs_of_this_release_are_upgraded_only_for_their_spelling(records, upgr
     assert len(upgrades) == count
 
 
-@pytest.mark.parametrize("age", ["version", "setting", "loss"])
+@pytest.mark.parametrize("age", ["version", "setting", "parameter", "loss"])
 def test_an_older_run_is_upgraded(records, upgrades, tmp_path, age):
     old = replace(records["plain"], path=tmp_path)
     if age == "version":
         old = replace(old, environment={"versions": {"dsgd": "0.4.0"}})
     elif age == "setting":
         old = replace(old, config={name: value for name, value in old.config.items() if name != "evaluation"})
+    elif age == "parameter":
+        old = replace(old, config=old.config | {"optimizer": {"name": "sgd"}})
     else:
         (tmp_path / "identity.json").write_text(json.dumps({"parts": {}, "numbers": [], "fits_outputs": False}))
     comparable_records([records["plain"], old])
     assert upgrades
+
+
+def test_built_in_models_with_a_recorded_identity_need_no_upgrade(records, upgrades, tmp_path):
+    (tmp_path / "identity.json").write_text(json.dumps({"node_names": [*"abcd"], "fits_outputs": False}))
+    some = [replace(records[name], path=tmp_path) for name in ("plain", "sam")]
+    assert comparable_records(some) == upgraded_records(some)
+    assert not upgrades

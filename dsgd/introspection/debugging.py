@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import sys
 from collections import OrderedDict, defaultdict, deque
+from collections.abc import Iterable
 from functools import cached_property, partial
 from threading import get_ident
 from types import FunctionType, MethodType, ModuleType
@@ -60,9 +61,9 @@ def debugging_call(value: object, prints: bool = True) -> str:
     return "print" if prints and "print" in called else ""
 
 
-def has_breakpoint(value: object) -> bool:
-    """Return True if a component, or the module that it builds, may start a debugger."""
-    return not BREAKPOINTS.isdisjoint(CalledCode(value, constructors=True).names)
+def has_breakpoint(value: object, methods: Iterable[str] = ()) -> bool:
+    """Return True if a call of a component or of these methods, or the module that it builds, may start a debugger."""
+    return not BREAKPOINTS.isdisjoint(CalledCode(value, constructors=True, methods=methods).names)
 
 
 def hook_logs(value: object) -> dict[int, Any]:
@@ -96,9 +97,9 @@ class CalledCode:
         hooked: A layer or parameter has a user's hook.
     """
 
-    def __init__(self, value: object, constructors: bool = False) -> None:
+    def __init__(self, value: object, constructors: bool = False, methods: Iterable[str] = ()) -> None:
         self.functions: list[FunctionType] = []
-        self.names = {*SPECIAL_METHODS, "forward", "backward", "build", *["__init__"] * constructors}
+        self.names = {*SPECIAL_METHODS, "forward", "backward", "build", *["__init__"] * constructors, *methods}
         self.containers: list[tuple[str, Any, FunctionType | None]] = []
         self.of_layers = set[int]()
         self.hooked = False

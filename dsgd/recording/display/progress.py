@@ -10,13 +10,12 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dsgd.errors import one_line
-from dsgd.introspection.debugging import has_breakpoint
 from dsgd.quantities import PROGRESS_COLUMNS
 from dsgd.recording.display.console import say
 from dsgd.recording.display.meter import Clock, Meter
 from dsgd.recording.display.notebook import bar, in_notebook
 from dsgd.reports.formatting import duration
-from dsgd.training.provenance.own_parts import own_parts
+from dsgd.training.provenance.own_parts import custom_code
 
 if TYPE_CHECKING:
     from dsgd.metrics import Values
@@ -31,7 +30,7 @@ Count = Callable[[int, int, str, float | None], None]  # finished runs, their to
 def progress(run: Run, rows: Sequence[Values] = (), title: str = "") -> Iterator[Meter]:
     """Show a run's progress during the block; yield the observer. `rows` were measured before a resume."""
     # The live view would draw over a debugger's prompt.
-    if _on_terminal() and not any(has_breakpoint(part.value) for part in own_parts(run)):
+    if _on_terminal() and not any(part.has_breakpoint() for part in custom_code(run)):
         from dsgd.recording.display.live import live
 
         meter = Meter(run, lambda meter: None, rows=rows)

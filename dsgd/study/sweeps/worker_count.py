@@ -6,10 +6,9 @@ from collections.abc import Sequence
 
 from dsgd.backends.processes import pickled
 from dsgd.errors import ignoring_errors
-from dsgd.introspection.debugging import has_breakpoint
 from dsgd.training.engine.effort import Pace
 from dsgd.training.memory.room import fitting_processes
-from dsgd.training.provenance.own_parts import OwnPart, own_parts
+from dsgd.training.provenance.own_parts import OwnPart, custom_code, own_parts
 from dsgd.training.run import Run
 from dsgd.training.validation.weightless import weightless
 
@@ -26,10 +25,10 @@ def automatic_workers(stacks: Stacks, cores: int, by_runs: int) -> int:
         return 1
     # A run that cannot be estimated, or sent to a worker, trains in this process. There it also reports its own error.
     with ignoring_errors():
-        parts = {id(part.value): part for stack in stacks for part in own_parts(stack[0])}.values()
+        parts = {id(part.value): part for stack in stacks for part in custom_code(stack[0])}.values()
         paying = 1 if any(map(_may_use_files, parts)) else paying_workers(_seconds(stacks), most)
         wanted = min(most, max(by_runs, paying))
-        if wanted > 1 and not any(has_breakpoint(part.value) for part in parts):
+        if wanted > 1 and not any(part.has_breakpoint() for part in parts):
             _check_pickles(stacks)
             return fitting_processes(stacks, wanted)
     return 1

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.introspection.debugging import has_breakpoint
 from dsgd.introspection.digests import Reading, read
 from dsgd.training.provenance.own_modules import ROOMS
 from dsgd.training.provenance.plugins import carried
@@ -42,6 +43,10 @@ class OwnPart:
         """Take the object apart. Without a digest from before the run, what a run writes to cannot count."""
         return read(self.value, logs=self.sha256 is not None)
 
+    def has_breakpoint(self) -> bool:
+        """Return True if a call of the object, or of any of its methods, may start a debugger."""
+        return has_breakpoint(self.value, methods=dir(type(self.value)))
+
 
 def own_parts(run: Run) -> list[OwnPart]:
     """List the user's modules, functions and parts in a run. Data sets in memory have a hash of their own."""
@@ -53,6 +58,12 @@ def named_algorithm(run: Run) -> OwnPart | None:
     if isinstance(run.algorithm, str) and not _is_ours(type(run.scheme)):
         return OwnPart("algorithm", run.scheme)
     return None
+
+
+def custom_code(run: Run) -> list[OwnPart]:
+    """List all the user's objects that a run calls: its `own_parts` and its `named_algorithm`."""
+    algorithm = named_algorithm(run)
+    return own_parts(run) + ([algorithm] if algorithm else [])
 
 
 def mutable_parts(run: Run) -> list[str]:

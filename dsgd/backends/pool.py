@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 IDLE = b""  # the message by which a worker asks for the next group
+SETUP = b"?"  # a worker's first message; `Process.start` would hang on large arguments that a dead worker leaves unread
 WARNING = b"!"  # begins a message that needs no reply; no pickle begins so
 WAIT_POLICY = "OMP_WAIT_POLICY"
 LOST = "a worker ended abruptly, likely out of memory; try one worker: --workers 1, in Python workers=1"
@@ -63,7 +64,7 @@ def train_in_pool(
     cores = max(1, usable_cores() // max(1, min(count, len(groups))))
     # On a CPU the number of threads decides the rounding, so workers divide each step as this process would.
     threads = cores if gpus else torch.get_num_threads()
-    setup = plugins.carried(), TorchFlags.current(), backend, device, threads, cores
+    setup = pickled((plugins.carried(), TorchFlags.current(), backend, device, threads, cores))
     pool = _Pool(groups, stopping, setup, gpus, count)
     try:
         while pool.has_work():
@@ -86,13 +87,13 @@ class _Worker:
 
 
 class _Pool:
-    """The workers, and the groups that wait for them. `setup` has the first arguments of `_work`."""
+    """The workers, and the groups that wait for them. `setup` has the pickled first arguments of `_train`."""
 
     def __init__(
         self,
         groups: Sequence[Group],
         stopping: Callable[[], bool],
-        setup: Sequence[Any],
+        setup: bytes,
         gpus: Sequence[int],
         count: int,
     ) -> None:
@@ -122,7 +123,7 @@ class _Pool:
             if taken[device] >= self.count / len(self.health.devices):
                 return
             ours, theirs = context.Pipe()
-            process = context.Process(target=_work, args=(theirs, *self.setup, device))
+            process = context.Process(target=_work, args=(theirs, device))
             with _sleeping_threads(), blocking_interrupts():
                 process.start()
             theirs.close()
@@ -145,7 +146,9 @@ class _Pool:
                 self.warned.add(message)
                 warnings.showwarning(*pickle.loads(message[1:]))
             return
-        if worker.group and message != IDLE:
+        if message == SETUP:
+            reply = self.setup
+        elif worker.group and message != IDLE:
             reply = self.receivers[worker.group].answer(message)
             if worker.group.failure:
                 self._replace(worker, worker.group.failure)
@@ -204,14 +207,24 @@ def _sleeping_threads() -> Iterator[None]:
             del os.environ[WAIT_POLICY]
 
 
-def _work(
-    pipe: Connection,
+def _work(pipe: Connection, gpu: int | None) -> None:
+    try:
+        pipe.send_bytes(SETUP)
+        setup = pipe.recv_bytes()
+    except (EOFError, OSError):  # the driver is gone
+        return
+    _train(*pickle.loads(setup), pipe=pipe, gpu=gpu)
+
+
+def _train(
     known: object,
     flags: TorchFlags,
     backend: Backend,
     device: str,
     threads: int,
     cores: int,
+    *,
+    pipe: Connection,
     gpu: int | None,
 ) -> None:
     """Train the groups that the driver sends. The `known` plug-ins were run as they arrived."""

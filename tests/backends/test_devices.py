@@ -2,6 +2,7 @@
 
 import json
 import os
+import pickle
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -13,6 +14,7 @@ from dsgd.backends.worker import device_of
 from dsgd.cli.train.run import on_all_gpus
 from dsgd.config import load
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
+from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.gossip.distributed import nccl
 from dsgd.study.sweeps import trainer as runs
 
@@ -81,7 +83,8 @@ def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, 
     machine(6, 9, 13)
     assert [runs.default_workers(LocalBackend(device)) for device in ("auto", "cuda:1")] == [2, 1]
     assert LocalBackend().torch_device().index == 1
-    taken, closed = [], Mock(**{"send_bytes.side_effect": OSError})
+    setup = pickle.dumps(((), TorchFlags.current(), LocalBackend(), "auto", 1, 1))
+    taken, closed = [], Mock(**{"recv_bytes.side_effect": [setup, EOFError] * 3})
 
     def process(target, args):
         with pytest.raises(SystemExit):

@@ -36,6 +36,16 @@ class Debugged(nn.Linear):
 
 
 @dataclass(frozen=True)
+class DebuggedAlgorithm:
+    def init(self, p):
+        return {}
+
+    def advance(self, state, step):
+        breakpoint()
+        return state
+
+
+@dataclass(frozen=True)
 class Threads:
     every: int | None = None
 
@@ -67,12 +77,15 @@ def test_a_worker_starts_if_that_shortens_the_job(seconds, cores, workers):
         pytest.param({"steps": 10**5}, "1.1", 2, marks=pytest.mark.slow),
         pytest.param({"steps": 10**5}, "0.3", 1, marks=pytest.mark.slow),
         ({"steps": 10**5, "model": Debugged}, "off", 1),
+        ({"steps": 10**5, "algorithm": DebuggedAlgorithm()}, "off", 1),
+        ({"steps": 10**5, "algorithm": "debugged"}, "off", 1),
         ({"steps": 10**5, "metrics": [Threads()]}, "off", 1),
         ({"steps": 10**5, "task": dsgd.Task(ReadInEachProcess())}, "off", 1),
     ],
 )
-def test_length_memory_and_custom_code_decide(settings, memory, workers, monkeypatch):
+def test_length_memory_and_custom_code_decide(settings, memory, workers, monkeypatch, own_parts):
     monkeypatch.setenv("DSGD_MEMORY", memory)
+    dsgd.register("algorithm", "debugged")(DebuggedAlgorithm)
     stacks = [[dsgd.Run(n=4, seed=seed, **settings)] for seed in range(4)]
     assert automatic_workers(stacks, cores=8, by_runs=0) == workers
 
@@ -152,8 +165,10 @@ def test_the_command_trains_itself_if_no_process_starts(spawned, dsgd_command, o
     monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
     if spawned:  # the tests' usual forks inherit nothing from this process
         monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)
-    Path("net.py").write_text(ONLY_IN_DRIVER.format(driver=os.getpid()))
-    status, _, err = dsgd_command("run", "--model", "net.py:net", "task=digits", "n=4", "steps=2", "batch_size=4,8")
+    for file in ("net.py", "other.py"):  # the second is more than a pipe holds when the first fails
+        Path(file).write_text(ONLY_IN_DRIVER.format(driver=os.getpid()) + "#" * 200_000)
+    files = "--model", "net.py:net", "--plugin", "other.py"
+    status, _, err = dsgd_command("run", *files, "task=digits", "n=4", "steps=2", "batch_size=4,8")
     assert status == 0
     assert "the processes failed to start" in err
     assert Path("outlived Ctrl-C").exists() or not spawned

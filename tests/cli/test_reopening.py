@@ -302,3 +302,12 @@ def test_the_guide_opens_its_own_sweep(fresh_command):
     fresh_command(*shlex.split(commands("docs/guides/models.md")[0])[1:])
     exec(next(one for one in scripts if "dsgd.load" in one), names := {})
     assert names["averaged"][0].out_features == 64
+
+
+@pytest.mark.slow
+def test_the_hint_to_select_a_run_works_after_an_edit(fresh_command, own):
+    for rates in ("lr=0.1,0.2", "lr=0.3,0.4"):
+        fresh_command("run", *CODE, *SHORT, rates, "--workers=1", "--out", "a")
+        Path("own.py").write_text(Path("own.py").read_text() + "EDITED = True\n")
+    with pytest.raises(dsgd.ConfigError, match=r"add lr=0\.\d, for example"):
+        dsgd.load("a")

@@ -90,11 +90,13 @@ def _selected(folder: Path, settings: Mapping[str, Any], code: Mapping[str, Any]
     first, *others = runs
     if others:
         example = {name: value for name, value in first.settings if any(key[name] != value for key in others)}
+        example.pop("plugins", None)  # `load` takes it for files
         spelled = [
             f"{name}={value!r}" if name.isidentifier() else f"**{ {name: value} }" for name, value in example.items()
         ]
+        remedy = f"add {', '.join(spelled)}" if spelled else f"load its own folder, {runs._recorded[first][0]}"
         raise ConfigError(
             f"{folder}: got {len(runs)} runs (did you mean dsgd.load_runs({str(folder)!r})?); expected the settings of "
-            f"one: add {', '.join(spelled)}, for example"
+            f"one: {remedy}, for example"
         )
     return runs._recorded[first][0]

@@ -110,7 +110,7 @@ def test_the_advice_precedes_the_first_evaluation_and_ends_when_it_is_followed(m
     assert NOTE not in said_by()  # it takes milliseconds
     monkeypatch.setattr(measuring_time, "LEAST_GUESSED_SECONDS", 0)
     assert NOTE not in said_by(batch_size="full")
-    (remedy,) = re.findall(rf"{NOTE}.* set (\S+),", said_by())
+    (remedy,) = re.findall(rf"{NOTE}.* set (\S+)\n", said_by())  # so few points need no longer interval
     assert load_config({"task": "digits"}, shlex.split(remedy)) == eval(f"dsgd.Run({remedy})")
     assert NOTE not in said_by(**eval(f"dict({remedy})"))
 

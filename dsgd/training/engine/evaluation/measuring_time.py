@@ -40,7 +40,8 @@ def evaluation_advice(run: Run, module: nn.Module) -> str:
     if not has_many_points and not _may_be_lighter(run):
         return ""
     counts = f"its models will process {evaluated:,} examples, against {trained:,} in training"
-    return f"note: evaluation will take longer than training: {counts}; to shorten it, {_remedy(run)}"
+    remedy = _remedy(run) if has_many_points else _light_remedy(run)
+    return f"note: evaluation will take longer than training: {counts}; to shorten it in a new run, {remedy}"
 
 
 class MeasuringTime:
@@ -77,13 +78,15 @@ def _watches_full_evaluation(run: Run) -> bool:
     return any(ONLY_AT_END.intersection(criterion.column.split("_")) for criterion in watched if criterion)
 
 
+def _light_remedy(run: Run) -> str:
+    # Python and a shell both read this spelling. A subclass with a generated constructor has no such setting.
+    has_setting = COPIED in vars(run) and not is_namesake(run, "evaluation")
+    return 'set evaluation="light"' if has_setting else "set accuracy's parameter light to true"
+
+
 def _remedy(run: Run) -> str:
     """Name the settings that would help this run."""
-    remedies = []
-    if _may_be_lighter(run):
-        # Python and a shell both read this spelling. A subclass with a generated constructor has no such setting.
-        has_setting = COPIED in vars(run) and not is_namesake(run, "evaluation")
-        remedies.append('set evaluation="light"' if has_setting else "set accuracy's parameter light to true")
+    remedies = [_light_remedy(run)] if _may_be_lighter(run) else []
     if any(metric.every is None for metric in run.metrics):
         remedies.append(f"raise measure_every from {run.measure_every}")
     if any(metric.every for metric in run.metrics):

@@ -18,6 +18,7 @@ from dsgd.cli.train import jobs
 from dsgd.cli.train.jobs import execution_of
 from dsgd.ensemble.threads import thread_count, torch_threads
 from dsgd.study.analysis.keys import Key
+from dsgd.study.equivalence.measure import EquivalenceJob
 from dsgd.study.sweeps import worker_count
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob
@@ -90,6 +91,21 @@ def test_length_memory_and_custom_code_decide(settings, memory, workers, monkeyp
     assert automatic_workers(stacks, cores=8, by_runs=0) == workers
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("seconds", "workers"), [(1.0, 1), (100.0, 2)])
+def test_an_equivalence_goes_by_the_time_that_it_has_measured(seconds, workers, tmp_path, monkeypatch):
+    def stop(*arguments):
+        raise LookupError(automatic_workers(*arguments))
+
+    monkeypatch.setenv("DSGD_MEMORY", "off")
+    monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: seconds)
+    monkeypatch.setattr("dsgd.study.sweeps.trainer.automatic_workers", stop)
+    job = EquivalenceJob.of(dsgd.Run(n=4, steps=2), seeds=2, batches=(), rate="fixed")
+    execution = Execution(backend=LocalBackend("cpu"), workers=2, adapts_workers=True, shows_progress=True)
+    with pytest.raises(LookupError, match=f"^{workers}$"):
+        execute(job, tmp_path, execution)
+
+
 def test_any_run_that_cannot_be_pickled_keeps_the_job_in_one_process(monkeypatch):
     @dataclass(frozen=True)
     class Unpicklable(Sgd):
@@ -133,7 +149,7 @@ def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, ca
     job = SweepJob.of({Key(seed=seed): dsgd.Run(**settings, seed=seed) for seed in range(2)})
     histories = []
     for workers in (1, 2):
-        execution = Execution(backend=LocalBackend("cpu"), workers=workers, runs_a_worker=1, adapts_workers=True)
+        execution = Execution(backend=LocalBackend("cpu"), workers=workers, runs_a_worker=1, is_command=True)
         with torch_threads(2), pytest.warns(UserWarning, match="from each run") as warned:
             swept = execute(job, tmp_path / str(workers), execution)
         histories.append([(folder / "metrics.jsonl").read_text("utf-8") for folder in swept.folders.values()])

@@ -183,12 +183,14 @@ class EquivalenceJob:
         """Train the missing runs, and write the report unless the folder is temporary."""
         kept, folder = trainer.kept, trainer.kept.folder
         plans, placed = _prepared(self.plans, folder)
+        seconds = 0.0
         if kept.shows_progress:
-            say(*_of_others(placed), _cost_line(plans, _missing(placed), kept), *data_lines(placed.runs.values()))
+            cost, seconds = _cost_line(plans, _missing(placed), kept)
+            say(*_of_others(placed), cost, *data_lines(placed.runs.values()))
         facts: dict[str, Any] = {"command": shlex.join(kept.command) or None, "finished": False}
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         trainer.mark(EQUIVALENCE, facts, outdated=(*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX))
-        trainer.train(placed)
+        trainer.train(placed, timed_seconds=seconds)
         found = _found(plans, placed.folders, None if kept.temporary else folder)
         if not kept.temporary:
             assert found.curves is not None
@@ -203,14 +205,16 @@ class EquivalenceJob:
         return found
 
 
-def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> str:
+def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> tuple[str, float]:
+    """Return the line that tells the cost, and the estimated seconds; 0 if there is no estimate."""
     try:
-        return str(cost_of([*plans.values()], missing, store.backend))
+        cost = cost_of([*plans.values()], missing, store.backend)
     except RuntimeError as error:
         if store.workers == 1 or not is_fatal(error):
             raise
         # The estimate takes the first GPU, and workers may find better ones.
-        return f"warning: the time cannot be estimated: {str(error).splitlines()[0]}"
+        return f"warning: the time cannot be estimated: {str(error).splitlines()[0]}", 0.0
+    return str(cost), cost.seconds or 0.0
 
 
 def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:

@@ -61,12 +61,13 @@ class Trainer:
     kept: KeptRuns
     recorded: RecordedRounds | None = None
 
-    def train(self, placed: Placed, accepts_divergence: bool = True) -> int:
-        """Train the runs that the folder lacks, and return their number."""
+    def train(self, placed: Placed, accepts_divergence: bool = True, timed_seconds: float = 0.0) -> int:
+        """Train the runs that the folder lacks, and return their number. The options are those of `KeptRuns`."""
         if self.recorded:
             placed = self.recorded.check(placed)
         with study_progress() if self.kept.shows_progress else nullcontext(self.kept.progress) as progress:
-            return replace(self.kept, progress=progress, accepts_divergence=accepts_divergence).train_missing(placed)
+            kept = replace(self.kept, accepts_divergence=accepts_divergence, timed_seconds=timed_seconds)
+            return replace(kept, progress=progress).train_missing(placed)
 
     def mark(self, file: str, facts: Mapping[str, Any], outdated: Iterable[str] = ()) -> None:
         """Write the file that tells of a new job, and remove the `outdated` reports of the one before."""

@@ -98,12 +98,16 @@ class Execution:
 
 @dataclass(frozen=True)
 class KeptRuns(Execution):
-    """A folder of many runs, which trains the missing ones. In a `temporary` one, a signal waits for no checkpoint."""
+    """A folder of many runs, which trains the missing ones. In a `temporary` one, a signal waits for no checkpoint.
+
+    `timed_seconds` is the job's estimate of the missing runs in one process; 0 if it has none.
+    """
 
     folder: Path
     job: JobRecord | None = None
     accepts_divergence: bool = False
     temporary: bool = False
+    timed_seconds: float = 0.0
 
     def train_missing(self, placed: Placed) -> int:
         """Record the request, train the runs that have no result yet, and return their number.
@@ -329,10 +333,10 @@ class KeptRuns(Execution):
         gpus = _gpus(self.backend) if self.workers > 1 else []
         workers = min(self.workers, max(runs // self.runs_a_worker, min(len(gpus), len(stacks))))
         if self.adapts_workers and not gpus:
-            workers = automatic_workers([stack.runs for stack in stacks], self.workers, workers)
-            if workers > 1:
-                say(f"{workers} processes train the runs; --workers sets their number")
+            workers = automatic_workers([stack.runs for stack in stacks], self.workers, workers, self.timed_seconds)
         if workers > 1:
+            if self.is_command and len(stacks) > 1:
+                say(f"{min(workers, len(stacks))} processes train the runs; --workers sets their number")
             release_gpu_memory()
             try:
                 train_in_pool(stacks, wish.stated, self.backend, traits.device, gpus, workers)

@@ -18,15 +18,22 @@ OF_DATA = (".data", ".source")  # the ends of the places that hold a data source
 Stacks = Sequence[Sequence[Run]]
 
 
-def automatic_workers(stacks: Stacks, cores: int, by_runs: int) -> int:
-    """Return the number of processes for these stacks of runs. `by_runs` pay however short the runs are."""
+def automatic_workers(stacks: Stacks, cores: int, by_runs: int, timed: float = 0.0) -> int:
+    """Return the number of processes for these stacks of runs.
+
+    Args:
+        stacks: The runs that are trained together.
+        cores: The most processes.
+        by_runs: The processes that pay however short the runs are.
+        timed: The seconds of all stacks in one process, if the job has timed their work; else 0.
+    """
     most = min(cores, len(stacks))
     if most < 2:
         return 1
     # A run that cannot be estimated, or sent to a worker, trains in this process. There it also reports its own error.
     with ignoring_errors():
         parts = {id(part.value): part for stack in stacks for part in custom_code(stack[0])}.values()
-        paying = 1 if any(map(_may_use_files, parts)) else paying_workers(_seconds(stacks), most)
+        paying = 1 if any(map(_may_use_files, parts)) else paying_workers(_seconds(stacks, timed), most)
         wanted = min(most, max(by_runs, paying))
         if wanted > 1 and not any(part.has_breakpoint() for part in parts):
             _check_pickles(stacks)
@@ -42,7 +49,8 @@ def paying_workers(seconds: Sequence[float], most: int) -> int:
     return count if in_parallel < total else 1
 
 
-def _seconds(stacks: Stacks) -> list[float]:
+def _seconds(stacks: Stacks, timed: float) -> list[float]:
+    """Guess the seconds of each stack. They add up to `timed`, if that is given."""
     paces: dict[str, Pace] = {}
     seconds = []
     for stack in stacks:
@@ -52,7 +60,8 @@ def _seconds(stacks: Stacks) -> list[float]:
         if model not in paces:
             paces[model] = Pace.of(weightless(run), data)
         seconds.append(paces[model].seconds(run, len(stack)))
-    return seconds
+    scale = timed / sum(seconds) if timed else 1.0
+    return [scale * one for one in seconds]
 
 
 def _may_use_files(part: OwnPart) -> bool:

@@ -1,7 +1,7 @@
 """Time whole jobs. It needs Linux, a git clone, Fashion-MNIST (`make data`), and an hour on a quiet machine.
 
-python -m benchmarks.jobs                  # all parts
-python -m benchmarks.jobs runs commands    # some of: runs, optimizer, commands, steps, memory
+python -m benchmarks.jobs > benchmarks/results/jobs.md   # all parts
+python -m benchmarks.jobs runs commands                  # some of: runs, optimizer, commands, steps, memory
 
 Contenders take turns. A row has the median and the range of their ratios, and the median of each side.
 `runs` includes pfl-research if it is installed (see `benchmarks.peers`).
@@ -12,9 +12,18 @@ from __future__ import annotations
 import argparse
 from functools import partial
 
+from dsgd.ensemble.threads import usable_cores
+
 from ..speed import cpu_name
 from . import releases, runs
 from .rows import HEAD
+
+TITLE = """# Benchmark of whole jobs
+
+Measured by `python -m benchmarks.jobs` on {cpu}, {cores} cores, in {rounds} rounds.
+The earlier release is commit {against}.
+[Performance](../../docs/background/performance.md#whole-jobs) explains the jobs.
+"""
 
 
 def main() -> None:
@@ -33,7 +42,7 @@ def main() -> None:
         }
         if unknown := {*arguments.parts} - {*parts}:
             parser.error(f"got {', '.join(unknown)}; expected some of {', '.join(parts)}")
-        print(f"{cpu_name()}; the earlier release is {arguments.against}.\n\n{HEAD}")
+        print(TITLE.format(cpu=cpu_name(), cores=usable_cores(), **vars(arguments)), HEAD, sep="\n")
         for name in arguments.parts or parts:
             for row in parts[name]():
                 print(row, flush=True)

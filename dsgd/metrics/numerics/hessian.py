@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -241,7 +241,7 @@ class Hessian:
         return float(self.forms(deviations).mean())
 
 
-def _gradient_along(outputs: Tensor, vector: Tensor, at: Tensor, **graph: bool) -> Tensor:
+def _gradient_along(outputs: Tensor, vector: Tensor, at: Tensor, **graph: Any) -> Tensor:
     """Return the vector-Jacobian product. Given `grad_outputs`, torch would take a second to import sympy."""
     import torch
 

@@ -190,9 +190,10 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
 
 
 def test_the_speed_in_readme_is_that_of_the_benchmark_of_whole_jobs():
-    page = (ROOT / "docs" / "background" / "performance.md").read_text("utf-8")
-    ratios = dict(re.findall(r"^\| `(.*?)`.* \| one model \| ([\d.]+) \|", page, re.M))
-    (of_pfl,) = re.findall(r"pfl-research.* \| dsgd \| ([\d.]+) \|", page)
+    page = (ROOT / "benchmarks" / "results" / "jobs.md").read_text("utf-8")
+    rows = re.findall(r"^\| (`.*?) \| (?:one model|dsgd) \| ([\d.]+) \|", page, re.M)
+    ratios = {job.replace("`", ""): f"{float(ratio):.1f}" for job, ratio in rows}
+    of_pfl = ratios["steps=469 in pfl-research"]
     text = " ".join((ROOT / "README.md").read_text("utf-8").split())
     assert f"ten epochs takes {ratios['epochs=10']} times as long" in text
     assert f"take {ratios['steps=469']} times as long, or {ratios['steps=469 evaluation=light']} times" in text

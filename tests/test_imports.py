@@ -27,7 +27,8 @@ assert main(["run", "--help"]) == 0
 assert main(["list", "models"]) == 0
 assert main(["run", "task=digits", "task.partition=shards", "batch_size=1000"]) == 2
 """
-TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2", "metrics=[stability_edge]"]
+TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2"]
+TRAINED += ["metrics=[consensus,accuracy,stability_edge]"]  # the defaults, and Hessian-vector products
 EMPTY_FOLDER = "import os, tempfile; os.chdir(tempfile.mkdtemp())"
 
 LIGHT = {  # code -> what it must not load

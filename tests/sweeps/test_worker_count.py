@@ -149,7 +149,8 @@ def test_workers_give_the_bits_of_one_process_and_each_warning_once(tmp_path, ca
     job = SweepJob.of({Key(seed=seed): dsgd.Run(**settings, seed=seed) for seed in range(2)})
     histories = []
     for workers in (1, 2):
-        execution = Execution(backend=LocalBackend("cpu"), workers=workers, runs_a_worker=1, is_command=True)
+        options = {"workers": workers, "runs_a_worker": 1, "adapts_workers": True, "is_command": True}
+        execution = Execution(backend=LocalBackend("cpu"), **options)
         with torch_threads(2), pytest.warns(UserWarning, match="from each run") as warned:
             swept = execute(job, tmp_path / str(workers), execution)
         histories.append([(folder / "metrics.jsonl").read_text("utf-8") for folder in swept.folders.values()])

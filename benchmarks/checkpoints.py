@@ -153,7 +153,7 @@ def two_hosts(code: Path, mbit: float, spread: bool) -> Iterator[tuple[Start, li
         def _how(self, env: dict[str, str] | None = None, **how: Any) -> Any:
             cpus = 1 if spread else 0 if self.address.endswith(".1") else 2
             own = {"PYTHONPATH": str(code), "RAY_OVERRIDE_RESOURCES": json.dumps({"CPU": cpus})}
-            return super()._how((env or {}) | own, cwd=code, **how)
+            return super()._how((env or {}) | own, **how)
 
     with namespaces.hosts(2) as hosts:
         cluster = namespaces.Cluster([Node(**vars(host)) for host in hosts])

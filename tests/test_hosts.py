@@ -2,6 +2,7 @@
 
 import re
 import tempfile
+from functools import partial
 
 import pytest
 import torch
@@ -48,12 +49,18 @@ def cluster(three):
     return three
 
 
-def driven(cluster, name, *words, on=None, parted=False):
+@pytest.fixture
+def driven(tmp_path):
+    """The run's folder, in which the test opens its gate, is on a disk that all hosts share."""
+    return partial(start_driven, tmp_path)
+
+
+def start_driven(shared, cluster, name, *words, on=None, parted=False):
     """A long run in an actor a host, started on the head or another host, that stands still after step `STRUCK`."""
     how = {"address": cluster.address, "placement": "SPREAD", "actors": 3, "device": "cpu"}
     how |= {"timeout": DEADLINE, "wait": DEADLINE}
     ray = ("backend=ray", *(f"backend.{knob}={value}" for knob, value in how.items()))
-    start, folder = (on or cluster.head).start, cluster.head.home / name
+    start, folder = (on or cluster.head).start, shared / name
     return Driven(start, folder, *LONG, *ray, *words, parted=parted, env=PATIENT)
 
 
@@ -94,8 +101,15 @@ def assert_own_addresses_alone(cluster):
         assert peers >= {other.address for other in cluster.hosts} - {host.address}
 
 
+def test_each_host_has_a_disk_of_its_own_and_starts_in_its_home(three):
+    head, node, _ = three.hosts
+    (head.disk / "file").write_text("of the head")
+    assert head.run("cat", head.mount / "file").stdout == "of the head"
+    assert node.run("sh", "-c", f"pwd; ls {head.mount}/file {head.home}").stdout == f"{node.home}\n"
+
+
 @pytest.mark.thorough  # the next test begins with the same run
-def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_addresses_alone(cluster):
+def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_addresses_alone(cluster, driven):
     with driven(cluster, "whole") as run:
         run.until("standing")
         assert_own_addresses_alone(cluster)
@@ -112,7 +126,7 @@ def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_add
         pytest.param(2, id="two places on two hosts", marks=pytest.mark.thorough),
     ],
 )
-def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, places):
+def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, driven, places):
     """With two of a node's two cores an actor, there is room for one a host, and the run goes on with fewer."""
     room = ["backend.cpus=2", f"backend.wait={TO_PLACE}"] if places == 2 else []
     with driven(cluster, f"lost-{places}", *room) as run:
@@ -130,7 +144,7 @@ def test_when_a_host_is_lost_the_run_ends_on_what_is_left(cluster, places):
     assert '"event": "place_lost"' in (run.folder / "events.jsonl").read_text()
 
 
-def assert_left_behind(cluster, noticed):
+def assert_left_behind(cluster, driven, noticed):
     with driven(cluster, "cut") as run:
         run.until("standing")
         cluster.cut_off(cluster.workers[1])
@@ -142,18 +156,18 @@ def assert_left_behind(cluster, noticed):
 
 
 @pytest.mark.thorough
-def test_a_host_cut_off_for_good_is_left_behind_though_ray_would_place_actors_there(cluster):
-    assert_left_behind(cluster, noticed=False)
+def test_a_host_cut_off_for_good_is_left_behind_though_ray_would_place_actors_there(cluster, driven):
+    assert_left_behind(cluster, driven, noticed=False)
 
 
 @pytest.mark.thorough
-def test_a_host_cut_off_for_good_is_left_behind_when_ray_sees_it():
+def test_a_host_cut_off_for_good_is_left_behind_when_ray_sees_it(driven):
     with worker_server() as forks, hosts(3) as made:
-        assert_left_behind(Cluster(made, watchful=True, forks=forks), noticed=True)
+        assert_left_behind(Cluster(made, watchful=True, forks=forks), driven, noticed=True)
 
 
 @pytest.mark.thorough
-def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster):
+def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster, driven):
     with driven(cluster, "ended", "backend.restarts=0") as run:
         run.until("standing")
         cluster.cut_off(cluster.workers[1])
@@ -164,7 +178,7 @@ def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster):
 
 
 @pytest.mark.thorough
-def test_a_driver_cut_off_from_the_head_ends_with_a_sentence(cluster):
+def test_a_driver_cut_off_from_the_head_ends_with_a_sentence(cluster, driven):
     """Ray itself would wait for minutes, even to take its leave."""
     with driven(cluster, "away", on=cluster.workers[0]) as run:
         run.until("standing")
@@ -175,7 +189,7 @@ def test_a_driver_cut_off_from_the_head_ends_with_a_sentence(cluster):
 
 
 @pytest.mark.thorough
-def test_hosts_that_do_not_reach_each_other_end_the_run_with_a_sentence(cluster):
+def test_hosts_that_do_not_reach_each_other_end_the_run_with_a_sentence(cluster, driven):
     """All of them answer, so nobody can be left behind. The run needs both parted hosts again: an actor fills one."""
     with driven(cluster, "parted", "backend.restarts=1", "backend.cpus=2", parted=True) as run:
         run.until("standing")

@@ -2,6 +2,9 @@
 
 Nothing of the machine's own network is touched, and with the namespaces all of it goes. The processes of a host are
 those in its namespace; they are ended by their numbers.
+
+Each host has a disk of its own, which its processes see at the path `mount`, the same on all hosts. Its home folder
+lies there, and is where its commands start. The rest of the machine's files is shared, like an installed dsgd.
 """
 
 import os
@@ -18,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.helpers.forks import ended
-from tests.helpers.ray_forks import enter_network
+from tests.helpers.ray_forks import enter_namespace, mount_disk
 from tests.helpers.ray_starts import retry_start
 from tests.helpers.waiting import DEADLINE
 
@@ -65,7 +68,10 @@ def why_none():
 
 @dataclass(frozen=True)
 class Host:
-    """A namespace with one address, plugged into a port of the switch; `home` is its user's folder."""
+    """A namespace with one address, plugged into a port of the switch; `home` is its user's folder.
+
+    The tests find the home folder at the same path as the host does, and all of its disk at `disk`.
+    """
 
     namespace: str
     address: str
@@ -73,20 +79,32 @@ class Host:
     port: str
     home: Path
 
-    def start(self, *command, **how):
-        """A process of this host."""
-        return subprocess.Popen(self._there(command), text=True, **self._how(**how))
+    @property
+    def mount(self):
+        return self.home.parent
 
-    def run(self, *command, **how):
+    @property
+    def disk(self):
+        return self.mount / "disks" / self.home.name
+
+    def start(self, *command, cwd=None, **how):
+        """A process of this host."""
+        return subprocess.Popen(self._there(command, cwd), text=True, **self._how(**how))
+
+    def run(self, *command, cwd=None, **how):
         """A process of this host once it has ended; subprocess.TimeoutExpired where it does not."""
         return subprocess.run(
-            self._there(command), text=True, capture_output=True, timeout=DEADLINE, **self._how(**how)
+            self._there(command, cwd), text=True, capture_output=True, timeout=DEADLINE, **self._how(**how)
         )
 
-    def dsgd(self, *words, env=None):
+    def dsgd(self, *words, env=None, cwd=None):
         """Run a command of dsgd in a fork on this host; return its status, stdout and stderr."""
-        enter = partial(enter_network, f"/run/netns/{self.namespace}")
-        return ended(*words, cwd=ROOT, env=self._how(env)["env"], prepare=enter)
+        return ended(*words, env=self._how(env)["env"], prepare=partial(self._enter, cwd))
+
+    def _enter(self, cwd):
+        enter_namespace(f"/run/netns/{self.namespace}")
+        mount_disk(self.disk, self.mount)
+        os.chdir(cwd or self.home)
 
     def processes(self, said=""):
         """The numbers of the processes here, those whose command line says so."""
@@ -112,13 +130,16 @@ class Host:
         """No isolated host reaches another isolated one; they reach all others."""
         _ip("-n", self.switch, "link", "set", self.port, "type", "bridge_slave", "isolated", "on" if on else "off")
 
-    def _there(self, command):
-        return ["ip", "netns", "exec", self.namespace, *map(str, command)]
+    def _there(self, command, cwd):
+        """`ip netns exec` gives each command mounts of its own."""
+        script = 'mount -n --bind "$1" "$2" && cd "$3" && shift 3 && exec "$@"'
+        words = ["sh", "-c", script, "sh", self.disk, self.mount, cwd or self.home, *command]
+        return ["ip", "netns", "exec", self.namespace, *map(str, words)]
 
     def _how(self, env=None, **how):
         """Of this process's environment only the path of commands is passed on."""
         own = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(self.home)}
-        return {"env": own | dict(env or {}), "cwd": ROOT, "stdin": subprocess.DEVNULL} | how
+        return {"env": own | dict(env or {}), "stdin": subprocess.DEVNULL} | how
 
 
 @contextmanager
@@ -145,7 +166,8 @@ def hosts(count):
 
 
 def _plug_in(host):
-    host.home.mkdir()
+    (host.disk / host.home.name).mkdir(parents=True)
+    host.home.symlink_to(host.disk / host.home.name)
     there = ("-n", host.namespace)
     _ip("netns", "add", host.namespace)
     _ip("-n", host.switch, "link", "add", host.port, "type", "veth", "peer", "name", "eth0", "netns", host.namespace)
@@ -159,11 +181,12 @@ class Cluster:
     """A Ray cluster on hosts, the first of which is its head; locked by a token that all of them have, or open.
 
     Only a `watchful` one takes a silent host for dead, after half a minute. With `forks`, the variables of a
-    `ray_forks.worker_server`, its workers are forks.
+    `ray_forks.worker_server`, its workers are forks. `cpus` has the cores of the hosts that have other than two.
     """
 
-    def __init__(self, hosts, locked=True, watchful=False, forks=None):
+    def __init__(self, hosts, locked=True, watchful=False, forks=None, cpus=()):
         self.hosts, self._settings = hosts, QUIET | PATIENT | CHECKS
+        self._cpus = dict(cpus)
         self._settings |= (LOCKED if locked else OPEN) | (WATCHFUL if watchful else {})
         self._ray = [Path(sys.executable).with_name("ray")]
         if forks:
@@ -217,7 +240,8 @@ class Cluster:
     def _start_once(self, host, *how):
         """The node's daemons; Ray's paths are short, for they hold sockets."""
         own = ("--node-ip-address", host.address, "--temp-dir", str(host.home / "ray"))
-        sizes = ("--num-cpus", "2", "--object-store-memory", str(100 * 2**20), "--disable-usage-stats")
+        cpus = self._cpus.get(host, 2)
+        sizes = ("--num-cpus", cpus, "--object-store-memory", str(100 * 2**20), "--disable-usage-stats")
         started = host.run(*self._ray, "start", *how, *own, *sizes, env=self._settings)
         assert started.returncode == 0, started.stdout + started.stderr
 

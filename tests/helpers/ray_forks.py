@@ -1,7 +1,7 @@
 """Start Ray's workers as forks of a server that has imported torch: a new interpreter takes seconds.
 
-The raylet starts `ray_worker.py` as a stand-in. A fork takes the stand-in's arguments, environment, folder, output and
-network namespace, and runs Ray's worker. The end of either process ends the other.
+The raylet starts `ray_worker.py` as a stand-in. A fork takes the stand-in's arguments, environment, folder, output,
+network and disks, and runs Ray's worker. The end of either process ends the other.
 This needs prctl and /proc, so off Linux Ray starts its usual workers.
 
 The server must not import Ray, which reads the ids of a worker's job and raylet from the environment only once.
@@ -30,6 +30,7 @@ from tests.helpers import forks, ray_worker  # noqa: F401  # `forks` tells the f
 
 IMPORTED_BY_RAY = ("filelock", "google.protobuf.json_format", "jsonschema", "requests")
 PR_SET_PDEATHSIG = 1
+CLONE_NEWNS, MS_BIND, MS_REC, MS_SLAVE = 0x20000, 0x1000, 0x4000, 0x80000
 
 
 @contextmanager
@@ -68,11 +69,20 @@ def forked_workers():
         yield
 
 
-def enter_network(path):
-    """Move this process into the network namespace that the file names."""
+def enter_namespace(path):
+    """Move this process into the namespace that the file names."""
     with open(path, "rb") as namespace:
         if ctypes.CDLL(None).setns(namespace.fileno(), 0) != 0:
             raise OSError(f"cannot enter {path}")
+
+
+def mount_disk(disk, path):
+    """Let this process, and no other that runs already, see the folder `disk` at `path`."""
+    libc = ctypes.CDLL(None)
+    if libc.unshare(CLONE_NEWNS) or libc.mount(None, b"/", None, MS_REC | MS_SLAVE, None):
+        raise OSError("cannot make a mount namespace")
+    if libc.mount(bytes(disk), bytes(path), None, MS_BIND, None):
+        raise OSError(f"cannot mount {disk}")
 
 
 def _serve(listener):
@@ -113,12 +123,13 @@ def _replace_stand_in(stand_in, pid):
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # even a frozen worker ends with the server
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.setsid()  # Ray may kill a worker's whole process group
-    os.chdir(f"/proc/{pid}/cwd")
     for number in (1, 2):
         with open(f"/proc/{pid}/fd/{number}", "ab") as output:
             os.dup2(output.fileno(), number)
-    if not os.path.samefile(f"/proc/{pid}/ns/net", "/proc/self/ns/net"):
-        enter_network(f"/proc/{pid}/ns/net")
+    for kind in ("net", "mnt"):
+        if not os.path.samefile(f"/proc/{pid}/ns/{kind}", f"/proc/self/ns/{kind}"):
+            enter_namespace(f"/proc/{pid}/ns/{kind}")
+    os.chdir(f"/proc/{pid}/cwd")
     threading.Thread(target=end_with_stand_in, daemon=True).start()
 
 

@@ -87,7 +87,7 @@ class Accuracy:
         judged, peers = snapshot.judged(), snapshot.peers
         due = {name: p for name, p in judged.twins.items() if snapshot.last or name not in self.final_twins}
         # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
-        judged = replace(judged, twins={name: p.like(peers.agreed(p.matrix)) for name, p in due.items()})
+        judged = replace(judged, twins={name: p.like(peers.common(p.matrix)) for name, p in due.items()})
         if self.only_sample:
             values |= self._on_sample(snapshot, judged)
             if not snapshot.last:

@@ -170,7 +170,7 @@ class Snapshot:
         import torch
 
         params, network = self.params, self.network
-        mean = params.like(self.peers.mean(params.matrix).to(params.matrix.dtype))
+        mean = params.like(self.peers.mean(params.matrix, wide=False))
         if self.statistics is None and not network.remembers:
             # An ensemble that was saved without its running statistics takes those of the examples.
             return Judged(network if network.statistics_layout.d else network.judging, params, mean, self.twins)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from dsgd.gossip import Distributed
 
 T = TypeVar("T")
+MULTIPLIER = 0x2545F4914F6CDD1D  # of xorshift64* (Vigna, 2016)
+NUMBERS_AT_ONCE = 2**20
 
 
 class collective_property(Generic[T]):
@@ -77,16 +79,32 @@ class Peers:
         self.communicator.await_all()
         return self.communicator.total(tensor)
 
-    def mean(self, rows: Tensor) -> Tensor:
-        """Return the mean (1, d) over all counted replicas of `rows` (rows, d); between workers in float64."""
+    def mean(self, rows: Tensor, wide: bool = True) -> Tensor:
+        """Return the mean (1, d) over all counted replicas of `rows` (rows, d).
+
+        Between workers it is in float64 if `wide`, as deviations from it need. That doubles the bytes of float32.
+        """
         import torch
 
         if self.communicator is None:
             return rows.mean(dim=0, keepdim=True)
-        here, sums = self.here(len(rows)), rows.new_empty(1, rows.shape[1], dtype=torch.float64)
+        here, dtype = self.here(len(rows)), torch.float64 if wide else rows.dtype
+        if self.all_equal(rows, here):  # as in a centralized run
+            return rows[here[0]][None].to(dtype, copy=True)
+        sums = rows.new_empty(1, rows.shape[1], dtype=dtype)
         for part in column_blocks(len(rows), rows):
             sums[0, part] = rows[here, part].sum(0, dtype=torch.float64)
         return self.total(sums).div_(len(self.counted))
+
+    def all_equal(self, rows: Tensor, counted: Sequence[int] = (0,)) -> bool:
+        """Return True if the `counted` rows of all workers have the same bits. Only checksums are sent."""
+        import torch
+
+        checksums = _checksums(rows)[list(counted)]
+        extremes = checksums.new_zeros(self.size, 2)
+        # A worker without rows does not know the common one.
+        extremes[self.rank] = torch.stack(checksums.aminmax()) if counted else checksums.new_tensor([0, 1])
+        return len({*self.total(extremes).flatten().tolist()}) == 1
 
     def first(self, rows: Tensor) -> Tensor:
         """Return the row (1, d) of the first counted replica, given the rows here."""
@@ -98,6 +116,12 @@ class Peers:
     def agreed(self, tensor: Tensor) -> Tensor:
         """Return the first worker's version of a tensor that all have computed, each with its own rounding."""
         return self.total(tensor.new_zeros(tensor.shape) if self.rank else tensor)
+
+    def common(self, row: Tensor) -> Tensor:
+        """Return `agreed(row)` for a long row (1, d) that is mostly the same in all workers, and then is not sent."""
+        if self.communicator is None or self.all_equal(row):
+            return row
+        return self.agreed(row)
 
     def column_slice(self, vectors: Tensor) -> Tensor:
         """Return this worker's columns (..., width) of vectors (..., d), as `Distributed.to_columns` divides them."""
@@ -119,6 +143,20 @@ class Peers:
 
 
 ALONE = Peers()
+
+
+def _checksums(rows: Tensor) -> Tensor:
+    """Return a checksum in int64 of the bits of each row. The arithmetic wraps around, so no device rounds it."""
+    import torch
+
+    bits = rows.view({2: torch.int16, 4: torch.int32, 8: torch.int64}[rows.element_size()])
+    sums = rows.new_zeros(len(rows), dtype=torch.int64)
+    for start in range(0, rows.shape[1], width := max(1, NUMBERS_AT_ONCE // len(rows))):
+        block = bits[:, start : start + width].long()
+        columns = torch.arange(start, start + block.shape[1], device=rows.device)
+        mixed = (block + columns * MULTIPLIER) * MULTIPLIER
+        sums += ((mixed ^ (mixed >> 32)) * MULTIPLIER).sum(dim=1)
+    return sums
 
 
 def by_workers(metric: Any) -> bool:

@@ -6,7 +6,7 @@ the replicas must seem to differ, or the metrics would skip their work. The resu
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -96,6 +96,9 @@ class _AbsentPeers(Peers):
 
     def agreed(self, tensor: Tensor) -> Tensor:
         return tensor.clone()
+
+    def all_equal(self, rows: Tensor, counted: Sequence[int] = (0,)) -> bool:
+        return False
 
     def first(self, rows: Tensor) -> Tensor:
         return rows[:1].clone()

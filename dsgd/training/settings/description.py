@@ -57,7 +57,7 @@ def files_in(value: Any, downloaded: bool = False) -> Iterator[Path]:
     if not hasattr(value, COPIED):
         traits = declared(FileTraits, value)
         files = traits.downloaded_files if downloaded else traits.files
-        yield from files() if files else ()
+        yield from files() if callable(files) else ()  # a user's Dataset may have a list of that name
     if isinstance(value, tuple):
         for item in value:
             yield from files_in(item, downloaded)

@@ -75,7 +75,7 @@ thorough-wheel: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py
 
 thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py
+	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py --ignore tests/test_lab_project.py
 
 thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py
@@ -198,14 +198,14 @@ real-packages: $(VENV)/installed-dev
 		tests/models/test_hugging_face_loss.py tests/docs/test_pretrained_page.py tests/docs/test_notebook.py tests/data/test_hugging_face_task.py
 	PYTHONPATH=$(CURDIR) $(REAL)/bin/python -m pytest -rs -m thorough tests/parallel $(WITH_TRAINERS)
 
-# The commands of the Compose and KubeRay files, in namespaces (needs root); Ray's jobs and the schemas go into such an environment.
+# The Compose and KubeRay files, and a lab's project, in namespaces (needs root); Ray's jobs, uv and the schemas go into such an environment.
 JOBS := build/jobs
 COMPOSE := build/compose
 deployment: $(VENV)/installed-dev $(DSGD_WEED) $(COMPOSE)/bin/docker-compose
 	$(BIN)/python -m venv --without-pip $(JOBS)
 	$(BIN)/python $(PACKAGES) > "$$($(JOBS)/bin/python $(PACKAGES))/locked.pth"
-	$(JOBS)/bin/python -m pip install --quiet --no-compile --constraint constraints.txt "ray[default]" check-jsonschema kubernetes-validate
-	PATH="$(abspath $(COMPOSE))/bin:$$PATH" $(JOBS)/bin/python -m pytest -m thorough tests/test_docker.py tests/test_deployment.py
+	$(JOBS)/bin/python -m pip install --quiet --no-compile --constraint constraints.txt "ray[default]" check-jsonschema kubernetes-validate uv
+	PATH="$(abspath $(COMPOSE))/bin:$$PATH" $(JOBS)/bin/python -m pytest -m thorough tests/test_docker.py tests/test_deployment.py tests/test_lab_project.py
 
 # The CPU image, built without a Docker daemon; as root, with buildah and debootstrap.
 image-check:

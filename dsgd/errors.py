@@ -17,6 +17,8 @@ from topologies.arguments import bad_value as bad_value
 from topologies.arguments import problems_of as problems_of
 
 LONGEST_SENTENCE = 500
+# Attributes of an error from a worker: its whole traceback, and its description with the worker's name
+WORKER_TRACEBACK, WORKER_SENTENCE = "worker_traceback", "worker_sentence"
 USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in messages, by absolute path
 
 
@@ -128,7 +130,7 @@ def dotted(path: str, key: str) -> str:
 
 def describe_error(error: BaseException) -> str:
     """Return the name of the error's class, its message, and the line of a plug-in that led to it."""
-    return with_place(f"{type(error).__name__}: {error}", error)
+    return vars(error).get(WORKER_SENTENCE) or with_place(f"{type(error).__name__}: {error}", error)
 
 
 def with_place(message: str, error: BaseException) -> str:

@@ -17,6 +17,7 @@ import yaml
 
 from tests.docs.test_document_examples import blocks
 from tests.helpers.hosts import PATIENT, ask_nobody, hosts, why_none
+from tests.helpers.lab import LAZY, SMALL, model, write_project
 from tests.helpers.ray_starts import retry_start
 from tests.helpers.s3 import s3_server
 from tests.helpers.waiting import DEADLINE, until
@@ -235,3 +236,26 @@ def test_the_cluster_guide_continues_with_a_new_head(containers, s3, check_resta
             containers.start(name, ["sh", "-ec", f"{keys}\n{worker.replace('HEAD', 'client')} --block"], env, {})
 
     check_restart(start, command.rpartition("--storage ")[2])
+
+
+def test_a_job_with_a_project_finds_its_cluster_and_says_where_its_results_are(containers, tmp_path):
+    pytest.importorskip("aiohttp_cors", reason="needs ray[default]; `make deployment` installs it")
+    write_project(tmp_path / "lab")
+    (tmp_path / "lab" / ".gitignore").unlink()  # Ray would leave out the data
+    env, address = {"RAY_AUTH_TOKEN": TOKEN}, containers.hosts["head"].address
+    words = "run", *SMALL, *model("WithSettings"), *LAZY, "backend=ray", "backend.actors=1", "--out", "runs/job"
+
+    def submit():
+        containers.start("head", f"ray start --block --head --num-cpus=0 --dashboard-host={address}".split(), env, {})
+        containers.wait_for(lambda: "Ray runtime started" in containers.output("head"))
+        containers.start("worker-1", ["ray", "start", "--block", "--address=head:6379"], env, {})
+        containers.wait_for(lambda: "Ray runtime started" in containers.output("worker-1"))
+        command = ["ray", "job", "submit", "--address=http://head:8265", "--working-dir=.", "--", "dsgd", *words]
+        containers.start("client", command, env, {"/srv/dsgd": tmp_path / "lab"})
+        assert containers.finish("client") == 0, containers.output("client")
+
+    retry_start(submit, containers.kill)
+    output = containers.output("client")
+    assert f"cluster node 0 is {containers.hosts['worker-1'].address}" in output
+    assert "which Ray may delete" in output
+    assert re.search(r"the results are in /\S+/runs/job on the job's node", output)

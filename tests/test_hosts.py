@@ -12,6 +12,7 @@ from dsgd.config import load
 from dsgd.storage.run_folder import read_ensemble, read_history
 from tests.helpers.driven import BRIEFLY, KEPT, STRUCK, TO_PLACE, Driven
 from tests.helpers.hosts import PATIENT, Cluster, hosts, why_none
+from tests.helpers.lab import Lab, check_script, check_stale_data
 from tests.helpers.ray_forks import worker_server
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE, until
@@ -108,6 +109,16 @@ def test_each_host_has_a_disk_of_its_own_and_starts_in_its_home(three):
     assert node.run("sh", "-c", f"pwd; ls {head.mount}/file {head.home}").stdout == f"{node.home}\n"
 
 
+def test_a_script_sends_its_project_and_shows_its_workers_output(three):
+    check_script(Lab(three))
+
+
+def test_tasks_reject_stale_data_and_train_once_they_are_mended(three):
+    lab = Lab(three)
+    data = check_stale_data(lab, "seed=0,1")
+    lab.assert_local_numbers(*data, "seed=0,1", remote=())
+
+
 @pytest.mark.thorough  # the next test begins with the same run
 def test_a_run_over_three_hosts_gives_the_local_numbers_and_listens_on_their_addresses_alone(cluster, driven):
     with driven(cluster, "whole") as run:
@@ -174,7 +185,8 @@ def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster, driven):
         run.go_on(cluster.workers[1])
         ended = run.ended()
     assert ended["ended"] == "BackendError"
-    assert re.fullmatch(r".*10\.7\.0\.3.*; gave up after 0 restarts .*", ended["sentence"])
+    node = re.fullmatch(r"worker \d on (cluster node \d): .*; gave up after 0 restarts .*", ended["sentence"])[1]
+    assert f"{node} is 10.7.0.3" in run.said.read_text()
 
 
 @pytest.mark.thorough
@@ -199,7 +211,8 @@ def test_hosts_that_do_not_reach_each_other_end_the_run_with_a_sentence(cluster,
     assert ended["ended"] == "BackendError"
     assert "gave up after 1 restart " in ended["sentence"]
     assert re.search(
-        rf"place \d is gone, or did not answer place \d within {BRIEFLY:g} s; the run goes on", lost(run)[0]["sentence"]
+        rf"worker \d is gone, or did not answer worker \d within {BRIEFLY:g} s; the run goes on",
+        lost(run)[0]["sentence"],
     )
 
 

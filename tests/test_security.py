@@ -19,6 +19,7 @@ RUNNERS = {"eval", "exec", "os.system", "torch.load", "torch.serialization.load"
 SWITCHES = {"shell", "allow_pickle"}
 # between a process and the children it started, never a file
 PIPES = {"dsgd/backends/groups.py", "dsgd/backends/pool.py", "dsgd/backends/processes.py", "dsgd/data/lazy/reader.py"}
+PIPES |= {"dsgd/backends/project/location.py"}
 
 
 def imported(nodes):

@@ -24,7 +24,8 @@ from dsgd.backends.supervisor import BackendError
 from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.state import World, named_tensors, with_tensors
-from dsgd.errors import describe_error, place_of
+from dsgd.ensemble.timesheet import Spending
+from dsgd.errors import WORKER_TRACEBACK, describe_error, place_of
 from dsgd.introspection.user_frames import TRACE, keep_trace, mark_step
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
@@ -224,7 +225,9 @@ class RemoteGroup:
 
     def _report(self) -> bool:
         calls, self._calls = self._calls, []
-        stop_training, self._stopping = self._ask("report", calls)
+        saves = bool(calls) and calls[-1][1] in ("keep", "keep_last", "snapshotted")
+        with Spending("checkpoints" if saves else "waiting"):
+            stop_training, self._stopping = self._ask("report", calls)
         self._reported = time.monotonic()
         return bool(stop_training)
 
@@ -284,6 +287,7 @@ def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> 
         pickle.loads(pickle.dumps(outcome))
     except Exception:
         substitute = BackendError(describe_error(outcome))
-        vars(substitute)[TRACE] = vars(outcome)[TRACE]
+        for name in vars(outcome).keys() & {TRACE, WORKER_TRACEBACK}:
+            vars(substitute)[name] = vars(outcome)[name]
         return substitute
     return outcome

@@ -9,14 +9,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import PurePath
 from types import SimpleNamespace
 from typing import Any
 
 from dsgd.backends.devices import DEVICES, cuda_versions
 from dsgd.backends.groups import Group, train_group
 from dsgd.backends.processes import CarrierChoice, carrier_of, check_count, check_messages, check_terms
-from dsgd.backends.ray_cluster import check_address, connected, is_own_cluster
+from dsgd.backends.ray_cluster import check_address, is_own_cluster
 from dsgd.backends.ray_fleet import Actors, Needs, Placement, label_selector
+from dsgd.backends.ray_job import names_cluster
+from dsgd.backends.ray_session import connect
 from dsgd.backends.ray_tasks import gpus_have_cuda, smallest_gpu, spread
 from dsgd.backends.recording import Recorded, RecordedGroup
 from dsgd.backends.session import Session, session_of
@@ -35,6 +38,13 @@ USABLE_MEMORY = 0.8  # of a GPU: the estimate leaves out CUDA's context, cuDNN's
 ANY_GPU = 2e9  # bytes; for a run that needs less, the cluster is not asked for the size of its GPUs
 
 
+class _Default(str):
+    """The value of a setting that the user has left out."""
+
+
+LOCAL = _Default("local")
+
+
 @dataclass(frozen=True)
 class RayBackend:
     """Train in Ray actors, on a cluster or on this machine.
@@ -42,7 +52,7 @@ class RayBackend:
     - `actors`: the number of actors; 0 starts as many as fit. In a sweep, 0 trains each run in a task, unless it does
       not fit one GPU.
     - `address`: host:port of a running cluster, "auto" for the one on this machine, or "local", which starts a cluster
-      here for this command or call
+      here for this command or call. If RAY_ADDRESS names a cluster, as in a Ray job, the default is that cluster.
     - `device`: cpu, cuda, or auto, which uses GPUs if there are any that torch can use
     - `cpus`: the cores of each actor
     - `gpus`: the GPUs of each actor; 0 takes one if the cluster has that many, else an equal share
@@ -55,15 +65,18 @@ class RayBackend:
     - `wait`: the seconds to wait for room in the cluster. A restart then uses fewer actors, and grows back at a
       checkpoint.
     - `insecure_cluster`: accept a cluster that is open to a network without a token
-    - `scale_wait`: the seconds to wait for nodes that a running cluster does not have yet, so that its autoscaler can
-      add them
+    - `scale_wait`: the seconds to wait in the queue of a busy cluster, or for nodes that its autoscaler has yet to add
     - `carrier`: what carries the messages between GPUs: nccl, gloo, or auto, which tries NCCL for at most `timeout`
       seconds, and takes gloo with a warning if that fails
     - `labels`: Ray's label selector for the nodes of actors and tasks, such as `{ray.io/accelerator-type: A100}`
+    - `send`: true sends the project's source, small configuration files, and the files that the run names to a running
+      cluster. A list of files, folders or patterns adds these, and false sends nothing.
+    - `runtime_env`: Ray's runtime environment for the workers, such as `{pip: [einops]}`. It can run code, so no
+      configuration file may set it, and no folder stores it.
     """
 
     actors: int = 0
-    address: str = "local"
+    address: str = LOCAL
     device: str = "auto"
     cpus: float = 1
     gpus: float = 0
@@ -76,11 +89,15 @@ class RayBackend:
     scale_wait: float = 600.0
     carrier: CarrierChoice = "auto"
     labels: dict[str, Any] | None = field(default=None, hash=False)
+    send: bool | str | tuple[str, ...] = True
+    runtime_env: dict[str, Any] | None = field(default=None, hash=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.device not in DEVICES:
             raise bad_value("device", self.device, f"one of {', '.join(DEVICES)}: Ray gives each actor its GPU")
         check_terms(self)
+        if isinstance(self.address, _Default):
+            object.__setattr__(self, "address", "auto" if names_cluster() else "local")
         check_address(self.address)
         if not self.cpus > 0:
             raise bad_value("cpus", self.cpus, "a number above 0")
@@ -89,6 +106,10 @@ class RayBackend:
             if not isinstance(self.labels, dict):
                 raise bad_value("labels", self.labels, "a dict such as {'ray.io/accelerator-type': 'A100'}")
             object.__setattr__(self, "labels", label_selector(self.labels))
+        if not isinstance(self.send, bool):
+            object.__setattr__(self, "send", _paths(self.send))
+        if not isinstance(self.runtime_env, dict | None):
+            raise bad_value("runtime_env", self.runtime_env, "a dict such as {'pip': ['einops']}")
 
     def check_system(self) -> None:
         """Raise ValueError on Windows. The backend can still be created there, so that the folders of its runs open."""
@@ -109,7 +130,7 @@ class RayBackend:
     ) -> Result:
         self.check(run)
         check(run)
-        with self._session() as session:
+        with self._session([run]) as session:
             observers, running = complete(observers), len(session.workers)
             fleet = self._fleet(session, partial(_tell_scaling, observers), lambda: bool(keeper and keeper.stopping()))
             count = self.actors or max(1, min(run.n, fleet.room() + running))
@@ -120,12 +141,11 @@ class RayBackend:
             return supervise(fleet, terms, run, observers, world, keeper, session)
 
     @contextmanager
-    def _session(self) -> Iterator[Session]:
-        """Yield the session, connected to the cluster."""
+    def _session(self, runs: Sequence[Run]) -> Iterator[Session]:
+        """Yield the session, connected to a cluster that has what these runs need of the user's project."""
         with session_of(self) as session:
-            # In later runs this finds the open connection, and only checks that the head answers.
             cpus = max(1, self.actors) * self.cpus
-            session.connection.enter_context(connected(self.address, self.insecure_cluster, cpus))
+            connect(session, runs, self.address, self.insecure_cluster, cpus, self.send, self.runtime_env or {})
             yield session
 
     def _terms(self, count: int, gpus: float, least: int = 0) -> Terms:
@@ -140,6 +160,7 @@ class RayBackend:
             trial_timeout=self.timeout,
             insists=self.carrier == "nccl",
             least=least,
+            remote=True,
         )
 
     @property
@@ -164,7 +185,7 @@ class RayBackend:
                 pass
 
     def _tasks(self, groups: Sequence[Group], stopping: Callable[[], bool]) -> Iterator[int]:
-        with self._session() as session:
+        with self._session([run for group in groups for run in group.runs]) as session:
             fleet = self._fleet(session, warnings.warn, stopping)
             large = self._too_large(groups, fleet, session)
 
@@ -186,7 +207,8 @@ class RayBackend:
                     yield index
             if (rest := [index for index in range(len(groups)) if index not in large]) and not stopping():
                 session.end_workers()  # the tasks need their GPUs
-                for k in spread([groups[k] for k in rest], stopping, self.cpus, fleet.needs.gpus, self.restarts, fleet):
+                small = [groups[k] for k in rest]
+                for k in spread(small, stopping, self.cpus, fleet.needs.gpus, self.restarts, fleet, session):
                     yield rest[k]
 
     def _too_large(self, groups: Sequence[Group], fleet: Actors, session: Session) -> dict[int, Terms]:
@@ -218,7 +240,8 @@ class RayBackend:
 
         fleet: Actors | None = session.fleet
         if fleet is None:
-            seconds, count = 0 if self.address == "local" else max(self.scale_wait, self.wait), max(1, self.actors)
+            is_alone = self.address == "local" and is_own_cluster()
+            seconds, count = 0 if is_alone else max(self.scale_wait, self.wait), max(1, self.actors)
             needs = Needs(self.cpus, 0, self.placement, self.wait, seconds, self.labels or {})
             fleet = Actors(needs, tell=tell, stopping=stopping)
             undecided = self.device == "auto" and not self.gpus
@@ -227,6 +250,7 @@ class RayBackend:
             fleet.needs = replace(needs, gpus=self._gpus(session, fleet))
             session.fleet = fleet
         fleet.tell, fleet.stopping = tell, stopping
+        fleet.location = session.shipment and session.shipment.location
         if not self.actors:
             fleet.wait_for_nodes()
         return fleet
@@ -254,6 +278,13 @@ class RayBackend:
                 f"backend.device: got 'cuda'; expected auto or cpu: the cluster has no GPU ({cuda_versions()})"
             )
         return self.gpus or (1 / math.ceil(max(1, self.actors) / available) if available else 0)
+
+
+def _paths(send: object) -> tuple[str, ...]:
+    paths = send if isinstance(send, list | tuple) else [send]
+    if not all(isinstance(path, str | PurePath) and str(path) for path in paths):
+        raise bad_value("send", send, "true, false, or a list of files, folders and patterns")
+    return tuple(map(str, paths))
 
 
 def _tell_scaling(observers: Iterable[Observer], sentence: str) -> None:

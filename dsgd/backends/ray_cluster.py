@@ -14,9 +14,10 @@ import re
 import secrets
 import signal
 import socket
+import tempfile
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -25,6 +26,7 @@ from typing import Any
 from dsgd.backends.ray_handshake import probe, tls_context
 from dsgd.backends.signals import children_shielded
 from dsgd.backends.supervisor import BackendError
+from dsgd.backends.worker_errors import anonymous
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import bad_value
 from dsgd.platforms import needs_posix
@@ -40,17 +42,23 @@ EARLY = {"RAY_enable_worker_prestart": "1"}  # processes for actors start while 
 # At Ray's niceness of 15, other programs can keep a worker from importing torch before its start times out.
 NORMAL_PRIORITY = {"RAY_worker_niceness": "0"}
 MONITORS = ("start_monitor", "start_log_monitor")  # methods of Ray's Node
+# Under `uv run`, Ray would upload the whole working directory, results and all, and start its workers there.
+UV_HOOK = "RAY_ENABLE_UV_RUN_RUNTIME_ENV"
+LONGEST_TEMPORARY_FOLDER = 32  # bytes; Ray adds up to 71 for a socket, whose path may have 103 on macOS
 MODE, TOKEN, TOKEN_PATH = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"
 
 
 @contextmanager
-def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -> Iterator[None]:
+def connected(
+    address: str = "local", insecure: bool = False, cpus: float = 1, runtime_env: Mapping[str, Any] | None = None
+) -> Iterator[None]:
     """Connect to Ray for the duration of the block. An existing connection is used and left open.
 
     Args:
         address: host:port or auto for a running cluster; local starts one on this machine.
         insecure: Accept a cluster that is open to a network without a token.
         cpus: The number of cores of a cluster that is started here.
+        runtime_env: Ray's runtime environment for the workers of a new connection.
 
     Raises:
         BackendError: The cluster does not answer, needs a token that is missing, or is open and not `insecure`.
@@ -71,13 +79,36 @@ def connected(address: str = "local", insecure: bool = False, cpus: float = 1) -
             os.environ.setdefault(MODE, "token")
         # Once the environment is restored, so that the program's own `ray.init` agrees with the processes it starts.
         afterwards.callback(_reload_settings)
+        options: dict[str, Any] = {"runtime_env": dict(runtime_env)} if runtime_env else {}
+        if address == "local" and _is_temporary_folder_long():
+            short = tempfile.TemporaryDirectory(prefix="ray-", dir="/tmp", ignore_cleanup_errors=True)
+            options["_temp_dir"] = afterwards.enter_context(short)
         with _hushed():
-            with children_shielded() if address == "local" else nullcontext(), _own_signals():
-                _connect(address, insecure, cpus)
+            with children_shielded() if address == "local" else nullcontext(), _own_signals(), _without_uv_hook():
+                _connect(address, insecure, cpus, options)
             try:
                 yield
             finally:
                 _disconnect()
+
+
+def _is_temporary_folder_long() -> bool:
+    """Return True if Ray's sockets would not fit below its temporary folder, as in the TMPDIR of a Slurm job."""
+    folder = os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp"
+    return len(os.fsencode(folder)) > LONGEST_TEMPORARY_FOLDER
+
+
+def uses_uv_hook() -> bool:
+    """Return True if the user asks Ray to start its workers by `uv run`."""
+    return os.environ.get(UV_HOOK, "").lower() in ("1", "true")
+
+
+def _without_uv_hook() -> AbstractContextManager[object]:
+    from unittest.mock import patch
+
+    from ray._private import ray_constants
+
+    return patch.object(ray_constants, UV_HOOK, uses_uv_hook(), create=True)  # Ray reads it when it is imported
 
 
 def _reload_settings() -> None:
@@ -134,30 +165,39 @@ def is_own_cluster() -> bool:
     return bool(node and node.is_head())
 
 
-def _connect(address: str, insecure: bool, cpus: float) -> None:
+def _connect(address: str, insecure: bool, cpus: float, options: Mapping[str, Any]) -> None:
     import logging
 
     import ray
 
     if address == "local":
-        start_cluster(max(usable_cores(), math.ceil(cpus)), logging_level=logging.ERROR)
+        start_cluster(max(usable_cores(), math.ceil(cpus)), logging_level=logging.ERROR, **options)
         return
-    locked = address != "auto" and check_lock(address, insecure)
+    # Ray sends the project as it connects, so the cluster is checked first.
+    found = _find_cluster() if address == "auto" else address
+    locked = check_lock(found, insecure, address)
     _reload_settings()
     try:
-        ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR)
+        ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR, **options)
     except (ConnectionError, RuntimeError, ValueError) as error:
-        said = " ".join(str(error).split())[:300]
+        said = " ".join(anonymous(str(error)).split())[:300]
         then = "its token may be another than the one here" if locked else "see ray start"
         raise BackendError(
             f"backend.address: got {address}; expected a Ray cluster that can be reached: {said}; {then}"
         ) from None
-    if address == "auto":
-        try:
-            check_lock(str(ray.get_runtime_context().gcs_address), insecure)
-        except BackendError:
-            ray.shutdown()
-            raise
+
+
+def _find_cluster() -> str:
+    """Return the address that `auto` stands for: RAY_ADDRESS, or that of the cluster on this machine."""
+    from ray._private.services import canonicalize_bootstrap_address
+
+    try:
+        return str(canonicalize_bootstrap_address("auto"))
+    except (ConnectionError, ValueError) as error:
+        said = " ".join(anonymous(str(error)).split())[:300]
+        raise BackendError(
+            f"backend.address: got auto; expected a Ray cluster that can be reached: {said}; see ray start"
+        ) from None
 
 
 @contextmanager
@@ -214,14 +254,15 @@ def head_answers() -> bool:
     return probe(*_parted(str(ray.get_runtime_context().gcs_address))) != "nothing"
 
 
-def check_lock(address: str, insecure: bool) -> bool:
-    """Return True if the Ray cluster at host:port needs a token.
+def check_lock(address: str, insecure: bool, setting: str = "") -> bool:
+    """Return True if the Ray cluster at host:port needs a token. Errors name the `setting` that has led there.
 
     Raises:
         BackendError: No cluster answers, the token is missing here, or the cluster is open to a network and not
             `insecure`.
     """
     host, port = _parted(address)
+    address = setting or address
     answer = probe(host, port, patience=60)  # a busy head must not pass for another program
     match answer:
         case "nothing":
@@ -299,6 +340,9 @@ def _parted(address: str) -> tuple[str, int]:
 
 def check_address(address: str) -> None:
     """Raise ValueError unless the address is local, auto, or host:port."""
+    if address.startswith("ray://"):
+        wanted = "the head's host:port; from outside a cluster, submit a Ray job (ray job submit) in place of a client"
+        raise bad_value("address", address, wanted)
     found = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})", address)
     if address not in ("local", "auto") and not (found and 0 < int(found[2]) < 2**16):
         raise bad_value("address", address, "local, auto, or host:port such as 10.0.0.1:6379")

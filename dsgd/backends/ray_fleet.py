@@ -1,27 +1,24 @@
-"""Start, call and end the Ray actors that are the workers of a run."""
+"""Find room on a Ray cluster for the actors that are the workers of a run, and start them."""
 
 from __future__ import annotations
 
-import os
 import re
-import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any, Literal
 
-from dsgd.backends.ray_cluster import check_head, head_answers, is_own_cluster
-from dsgd.backends.supervisor import BackendError, Place, PlaceLost
-from dsgd.backends.worker import Rank
+from dsgd.backends.project.location import Location
+from dsgd.backends.ray_cluster import check_head, head_answers
+from dsgd.backends.ray_worker import ActorPlace as ActorPlace
+from dsgd.backends.ray_worker import RayRank
+from dsgd.backends.supervisor import BackendError, Place
 from dsgd.errors import bad_value
 from dsgd.training.engine.loop import Stopped
 
 Placement = Literal["PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD"]
 SHORTEST_WAIT = 1.0  # seconds for Ray to place actors for which there is room
-SECONDS_TO_START, SECONDS_TO_KILL = 120.0, 5.0
 NODE = "ray.io/node-id"  # the label that Ray gives each node
 WORD = r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]{0,61}[a-zA-Z0-9])?"  # a label's name or value
 
@@ -80,6 +77,7 @@ class Actors:
     avoided: list[str] = field(default_factory=list)  # the nodes that were silent when the spares were requested
     broken: list[str] = field(default_factory=list)  # nodes with a GPU that does not compute; they count as silent
     suspects: set[str] = field(default_factory=set)  # the addresses of nodes on which a GPU has failed a trial
+    location: Location | None = None  # of the user's project
 
     @property
     def bundle(self) -> dict[str, float]:
@@ -98,16 +96,19 @@ class Actors:
             if places := self._start(count, least):
                 self._request_spares(len(places), count)
                 return places
-            # Only a first start on a busy cluster ends here. Otherwise Ray may have yet to notice a lost node.
-            if needs.scale_wait and not until and (self.used or not self.room() < least <= self.capacity()):
+            if needs.scale_wait and not until:
                 until = time.monotonic() + needs.scale_wait
-                self.tell(f"Ray has placed no actors; trying for up to {needs.scale_wait:g} s (backend.scale_wait)")
+                # If the cluster does not seem busy, Ray may have yet to notice a lost node.
+                is_busy = self.room() < least <= self.capacity()
+                state = "the cluster is busy, so the run is queued" if is_busy else "Ray has placed no actors; trying"
+                self.tell(f"{state} for up to {needs.scale_wait:g} s (backend.scale_wait)")
             if time.monotonic() >= until:
                 raise BackendError(
                     f"the cluster had no room for {least} actors of {self._describe()} within "
                     f"{needs.scale_wait if until else needs.wait:g} s; its nodes offer "
                     f"{_told(ray.available_resources())} in all; ask for less "
-                    "(backend.actors, backend.cpus, backend.gpus), or wait longer (backend.wait)"
+                    "(backend.actors, backend.cpus, backend.gpus), or wait longer "
+                    f"(backend.{'scale_wait' if until else 'wait'})"
                 )
 
     def wait_for_nodes(self, count: int = 1, least: int = 1, hint: str = "") -> None:
@@ -267,91 +268,8 @@ class Actors:
             for name, k in zip(names, sorted(nodes, key=nodes.get), strict=True)  # the supervisor ranks node by node
         ]
         remove = partial(self._release, group)
-        return [ActorPlace(handle, remove, self.silent, name) for handle, name in zip(handles, names, strict=True)]
-
-
-@dataclass(frozen=True)
-class Whereabouts:
-    """The location of an actor: its node's address and Ray id, and its process id."""
-
-    host: str
-    node: str
-    pid: int
-
-
-class RayRank(Rank):
-    """A worker that knows on which node it runs."""
-
-    def whereabouts(self) -> Whereabouts:
-        import ray
-
-        return Whereabouts(ray.util.get_node_ip_address(), ray.get_runtime_context().get_node_id(), os.getpid())
-
-
-class ActorPlace:
-    """A worker in a Ray actor. `remove` deletes its placement group; `silent` takes a node that does not answer."""
-
-    def __init__(self, handle: Any, remove: Callable[[], None], silent: dict[str, Any], name: str) -> None:
-        self._handle, self._remove, self._silent, self.name = handle, remove, silent, name
-        self._at: Whereabouts | None = None
-        self._asked_where = self.ask("whereabouts")
-
-    @property
-    def host(self) -> str:
-        self._at = self._at or self._asked_where(SECONDS_TO_START)
-        return self._at.host
-
-    def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]:
-        reference = getattr(self._handle, method).remote(*arguments)
-
-        def answered(seconds: float) -> Any:
-            import ray
-            from ray.exceptions import GetTimeoutError, RayError, RayTaskError
-
-            try:
-                return ray.get(reference, timeout=seconds)
-            except GetTimeoutError:
-                raise PlaceLost(f"{self._name()} did not answer within {seconds:g} s") from None
-            except RayTaskError as error:
-                raise BackendError(f"{self._name()} failed: {type(error.cause).__name__}: {error.cause}") from error
-            except RayError as error:
-                raise PlaceLost(f"{self._name()} is gone ({type(error).__name__})") from None
-
-        return answered
-
-    def end(self) -> None:
-        """End the actor and its process, which Ray leaves alive if it is frozen."""
-        import ray
-        from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
-
-        if not head_answers():
-            return
-        here = self._at and self._at.node == ray.get_runtime_context().get_node_id() and is_own_cluster()
-        # An actor that answers needs no task, whose slow start would make a healthy node count as silent.
-        answers = False
-        with suppress(PlaceLost):
-            answers = bool(self._at and not here and self.ask("whereabouts")(SECONDS_TO_KILL))
-        ray.kill(self._handle, no_restart=True)
-        if self._at and here:  # a task would first have to start a process
-            kill(self._at.pid)
-        elif self._at and not answers:
-            there = NodeAffinitySchedulingStrategy(self._at.node, soft=False)
-            killing = ray.remote(kill).options(num_cpus=0, max_retries=0, scheduling_strategy=there)
-            _, owed = ray.wait([killing.remote(self._at.pid)], timeout=SECONDS_TO_KILL)
-            if owed:
-                self._silent[self._at.node] = owed[0]
-        self._remove()
-
-    def _name(self) -> str:
-        actor = f"the actor {self.name}"
-        return f"{actor} (process {self._at.pid} on {self._at.host})" if self._at else actor
-
-
-def kill(pid: int) -> None:
-    """Kill a frozen actor's process, if that process still belongs to Ray."""
-    with suppress(OSError):
-        if b"RayRank" in Path(f"/proc/{pid}/cmdline").read_bytes():
-            os.kill(pid, signal.SIGKILL)
+        pairs = zip(handles, names, strict=True)
+        return [ActorPlace(handle, remove, self.silent, name, self.location) for handle, name in pairs]
 
 
 def _told(resources: dict[str, float]) -> str:

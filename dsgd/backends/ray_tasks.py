@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -12,19 +13,21 @@ from functools import partial
 from typing import Any
 
 from dsgd.backends.devices import unused_gpu
-from dsgd.backends.groups import Group, Receiver, RemoteGroup, fail_group, train_group
-from dsgd.backends.local import LocalBackend
+from dsgd.backends.groups import Group, Receiver, fail_group
+from dsgd.backends.project.location import pack
 from dsgd.backends.ray_fleet import Actors
-from dsgd.backends.ray_gpus import Arrival, BadGpus, try_own_gpu
+from dsgd.backends.ray_gpus import Arrival, BadGpus
+from dsgd.backends.ray_task import TaskSetup, train_in_task
+from dsgd.backends.ray_worker import Whereabouts, ask_node, start_failure
 from dsgd.backends.restarts import Restartable
+from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
-from dsgd.backends.worker import Hello, check_versions, hello
+from dsgd.backends.worker import hello
+from dsgd.backends.worker_errors import anonymous
+from dsgd.backends.worker_output import read_output
 from dsgd.ensemble.gpu_errors import is_assertion
-from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.storage.host import environment
-from dsgd.training.provenance.plugins import Plugin, carried
-from dsgd.training.run import Run
+from dsgd.training.provenance.plugins import carried
 
 SLIVER = 0.001  # of a GPU: it fits beside actors that share one
 
@@ -36,19 +39,22 @@ def spread(
     gpus: float,
     restarts: int,
     fleet: Actors | None = None,
+    session: Session | None = None,
 ) -> Iterator[int]:
     """Train groups of runs as Ray tasks, and answer their messages; yield each group's index as it finishes.
 
     Ray must be connected. A task whose worker is lost is repeated, and asks for the newest checkpoints. After more
     than `restarts` losses without a new checkpoint the group gets BackendErrors as outcomes; the others continue.
     A GPU error costs one restart. The `fleet` selects the nodes, and waits for new ones if all are lost.
+    In messages, a task is the worker with its group's index.
     """
     import ray
-    from ray.exceptions import RayError, RayTaskError
+    from ray.exceptions import RayError
 
-    device, threads, mailbox = "cuda" if gpus else "cpu", max(1, int(cpus)), _mailbox()
-    task = task_of(_train, cpus, gpus, label_selector=fleet and fleet.needs.labels)
-    setup = mailbox, device, threads, hello(), TorchFlags.current()
+    session, mailbox, location = session or Session(), _mailbox(), fleet.location if fleet else None
+    task = task_of(train_in_task, cpus, gpus, label_selector=fleet and fleet.needs.labels)
+    setup = TaskSetup(mailbox, "cuda" if gpus else "cpu", max(1, int(cpus)), hello(), TorchFlags.current(), location)
+    workers = _Workers(session)
     losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
     attempts = [Restartable(group, movable=gpus > 0) for group in groups]
     receivers, begun = [Receiver(group) for group in attempts], set[int]()
@@ -57,7 +63,10 @@ def spread(
 
     def submit(index: int) -> None:
         begun.discard(index)
-        waiting[task.remote((carried(), [*groups[index].runs]), index, *setup)] = index
+        runs = [*groups[index].runs]
+        expected = [session.data_checks.expected(run, remote=True) for run in runs]
+        # The plug-ins come first: the runs use their classes.
+        waiting[task.remote(pack((carried(), runs, expected), location), index, setup)] = index
 
     def greet(ticket: int, index: int, arrival: Arrival) -> None:
         for reference in [reference for reference, own in waiting.items() if own == index]:
@@ -67,21 +76,28 @@ def spread(
                 del waiting[reference]
                 submit(index)
 
-    for index in range(len(groups)):
-        submit(index)
-    mail = mailbox.receive.remote()
     try:
+        for index in range(len(groups)):
+            submit(index)
+        mail, patience = mailbox.receive.remote(), time.monotonic() + (fleet.needs.wait if fleet else 0)
         while waiting and not (stopping() and begun.isdisjoint(waiting.values())):
             # The mailbox comes first, so that a lost task's last message is not read after its failure.
             if not (ready := ray.wait([mail, *waiting], timeout=1)[0]) and fleet:
                 fleet.wait_for_nodes()
+                if not workers.have_started and time.monotonic() > patience and not fleet.room():
+                    fleet.tell("the cluster is busy, so the runs are queued until there is room")
+                    patience = math.inf
             if bad_gpus.blocking and not ready:
                 bad_gpus.check_any_left()
             for reference in ready:
                 if reference == mail:
-                    ticket, index, (message,) = ray.get(mail)
+                    ticket, index, (kind, message, output) = ray.get(mail)
                     mail = mailbox.receive.remote()
-                    if isinstance(message, dict):  # the mailbox imports no class of dsgd
+                    workers.show(index, output)
+                    if kind == "whereabouts":  # the mailbox imports no class of dsgd
+                        mailbox.reply.remote(ticket, workers.admit(index, Whereabouts(**message)))
+                        continue
+                    if kind == "gpu":
                         greet(ticket, index, Arrival(**message))
                         continue
                     begun.add(index)
@@ -89,19 +105,23 @@ def spread(
                         reply = receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
                         mailbox.reply.remote(ticket, reply)
                     continue
-                index, failure = waiting.pop(reference), ""
+                index = waiting.pop(reference)
                 try:
-                    ray.get(reference)
-                except RayTaskError as error:
-                    failure = str(error.cause) or repr(error.cause)
+                    failure, has_failed_run, output = ray.get(reference)
+                    workers.show(index, output)
+                    if failure or has_failed_run:
+                        workers.announce(index)
                 except RayError as error:
-                    failure = f"{type(error).__name__}: {' '.join(str(error).split())[:200]}"
-                    bad_gpus.note_end(index, failed=True)
-                    losses[since := (index, receivers[index].saved_step)] += 1
-                    if losses[since] <= restarts and not attempts[index].failure:
-                        submit(index)
-                        continue
-                    failure = f"its worker was lost more than {restarts} times without a new checkpoint ({failure})"
+                    reason = start_failure(error)
+                    if not reason:
+                        lost = workers.note_loss(index, error)
+                        bad_gpus.note_end(index, failed=True)
+                        losses[since := (index, receivers[index].saved_step)] += 1
+                        if losses[since] <= restarts and not attempts[index].failure:
+                            submit(index)
+                            continue
+                        reason = f"its worker was lost more than {restarts} times without a new checkpoint ({lost})"
+                    failure = BackendError(reason)
                 gpu_error = attempts[index].failure
                 bad_gpus.note_end(index, failed=gpu_error is not None and not is_assertion(gpu_error))
                 if gpu_error:
@@ -112,7 +132,7 @@ def spread(
                         continue
                     attempts[index].give_up(gpu_error)
                 elif failure:
-                    fail_group(groups[index], BackendError(failure))
+                    fail_group(groups[index], failure)
                 bad_gpus.note_outcome(index, bad=bool(gpu_error or failure))
                 yield index
     except RayError as error:
@@ -121,6 +141,42 @@ def spread(
         for reference in (*waiting, *bad_gpus.blocking):
             ray.cancel(reference)
         ray.kill(mailbox)
+        session.echo.finish()
+
+
+class _Workers:
+    """The nodes and the output of the tasks that have started, by the indices of their groups."""
+
+    def __init__(self, session: Session) -> None:
+        self._nodes, self._echo = session.nodes, session.echo
+        self._at: dict[int, Whereabouts] = {}
+        self._output_read: dict[int, int] = {}  # bytes of each one's log
+        self.have_started = False
+
+    def admit(self, index: int, at: Whereabouts) -> tuple[str, int]:
+        """Note where a task has started. Return its name in messages and its node's number."""
+        self.have_started = True
+        self._at[index] = at
+        return self._nodes.name(index, at.host), self._nodes.number(at.host)
+
+    def show(self, index: int, output: tuple[bytes, int]) -> None:
+        """Print a task's new output, which comes with the size of its log."""
+        text, self._output_read[index] = output
+        self._echo.show(index, text)
+
+    def announce(self, index: int) -> None:
+        """Print the address of a task's node."""
+        if index in self._at:
+            self._nodes.announce(self._at[index].host)
+
+    def note_loss(self, index: int, error: Exception) -> str:
+        """Print the last output of a lost task, if its node still answers. Return a description of the loss."""
+        description = f"{type(error).__name__}: {' '.join(anonymous(str(error)).split())[:200]}"
+        self.announce(index)
+        if (at := self._at.pop(index, None)) is None:
+            return description
+        self._echo.show(index, ask_node(at.node, read_output, at.log, self._output_read[index])[0])
+        return f"{self._nodes.name(index, at.host)}: {description}"
 
 
 def _capacity(fleet: Actors | None, cpus: float, gpus: float) -> int:
@@ -143,9 +199,9 @@ def _mailbox() -> Any:
     class Mailbox:  # a local class travels by value, so its process imports neither dsgd nor torch
         def __init__(self) -> None:
             self.messages: asyncio.Queue[tuple[int, int, list[Any]]] = asyncio.Queue()
-            self.replies: dict[int, asyncio.Future[bytes]] = {}
+            self.replies: dict[int, asyncio.Future[Any]] = {}
 
-        async def send(self, index: int, message: list[Any]) -> bytes:
+        async def send(self, index: int, message: list[Any]) -> Any:
             reply = asyncio.get_running_loop().create_future()
             self.replies[id(reply)] = reply
             await self.messages.put((id(reply), index, message))
@@ -154,7 +210,7 @@ def _mailbox() -> Any:
         async def receive(self) -> tuple[int, int, list[Any]]:
             return await self.messages.get()
 
-        async def reply(self, ticket: int, reply: bytes) -> None:
+        async def reply(self, ticket: int, reply: Any) -> None:
             self.replies.pop(ticket).set_result(reply)
 
     here = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=True)
@@ -229,35 +285,3 @@ def _gpu_bytes() -> int:
     import torch
 
     return torch.cuda.mem_get_info()[1]
-
-
-def _train(
-    sent: tuple[tuple[Plugin, ...], list[Run]],
-    index: int,
-    mailbox: Any,
-    device: str,
-    threads: int,
-    owner: Hello,
-    flags: TorchFlags,
-) -> None:
-    """Train a group in a task, under the flags of its owner. The plug-ins come first: the runs use their classes.
-
-    Raises:
-        VersionError: The versions here would give other numbers than those of the `owner`.
-    """
-    import ray
-    import torch
-
-    def send(message: bytes) -> bytes:
-        # A checkpoint stays on its node until the driver reads it, since many tasks may save at the same time.
-        asked = mailbox.send.remote(index, [ray.put(message) if len(message) > 2**20 else message])
-        # During `ray.get` Ray would lend this task's cores to another task.
-        return bytes(asked.future().result())
-
-    check_versions([owner, hello()])
-    if device != "cpu":
-        mailbox.send.remote(index, [vars(try_own_gpu())]).future().result()  # on a bad GPU there is no reply
-    keep_freed_memory()
-    torch.set_num_threads(threads)
-    with flags.applied():
-        train_group(LocalBackend(device), RemoteGroup(sent[1], send), environment(device))

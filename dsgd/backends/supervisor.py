@@ -17,23 +17,25 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
+from dsgd.backends.cluster_nodes import ClusterNodes
 from dsgd.backends.mixed_gpus import GpuModel
 from dsgd.backends.session import Place as Place
 from dsgd.backends.session import Session
 from dsgd.backends.tracing import Tracer
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
+from dsgd.backends.worker_errors import sentence_of, traceback_of
+from dsgd.backends.worker_output import OutputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.errors import Diverged, GpuError, UserError
-from dsgd.introspection.user_frames import ADVICE, TRACE, ShortTraceback, mark_step
+from dsgd.errors import WORKER_TRACEBACK, Diverged, GpuError, UserError
+from dsgd.introspection.user_frames import ADVICE, TRACE, ShortTraceback, mark_step, version_advice
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.engine.simulation import World
-from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import check_of
@@ -96,7 +98,8 @@ class Terms:
     while it starts. The run fails after more than `restarts` losses without a new checkpoint between them. With
     `patience`, a gossip step skips a worker that is late by so many seconds, and counts it. The trial of NCCL may take
     `trial_timeout` seconds. If it fails, the run goes on with gloo, unless it `insists` on its carrier. With `least`,
-    a run starts on as few workers if there is no room for more, and never continues on fewer.
+    a run starts on as few workers if there is no room for more, and never continues on fewer. `remote`
+    workers may have other disks and packages than this process.
     """
 
     count: int
@@ -110,6 +113,7 @@ class Terms:
     trial_timeout: float = 30.0
     insists: bool = False
     least: int = 0
+    remote: bool = False
 
 
 def supervise(
@@ -144,6 +148,7 @@ def supervise(
     session.deterministic = deterministic
     restarted, last_loss = False, audience.kept_step
     last_gpu_error = -1  # the step of the checkpoint before it
+    began = None  # the first attempt
 
     def can_grow() -> bool:
         if (running := len(session.workers)) >= terms.count:
@@ -163,8 +168,10 @@ def supervise(
         if len(workers) < terms.count:
             fewer = f"the run continues on {len(workers)} of {terms.count} workers"
             audience.scaling(fewer + ", and takes more at a checkpoint once there is room" * (keeper is not None))
+        began = began or time.perf_counter()
         try:
             result = Attempt(workers, terms, run, audience, session).result(can_grow)
+            result = replace(result, seconds=time.perf_counter() - began)
             shrunk = restarted and len(workers) < terms.count  # the next run asks for all again
             reusable = session.backend is not None and not shrunk and _all_answer(workers, "reset", terms.timeout)
             return result
@@ -337,28 +344,71 @@ class Audience:
             raise
 
 
+class NumberedWorker:
+    """A worker with its number in an attempt. The errors of its calls name it and its node."""
+
+    def __init__(self, place: Place, number: int, nodes: ClusterNodes) -> None:
+        self.place, self.nodes = place, nodes
+        self.host = place.host
+        self.name = nodes.name(number, place.host)
+
+    def end(self) -> None:
+        self.place.end()
+
+    def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]:
+        answer = self.place.ask(method, *arguments)
+
+        def answered(seconds: float) -> Any:
+            try:
+                return answer(seconds)
+            except PlaceLost as lost:
+                lost.args = (self.blame(f": {lost}"),)
+                raise
+            except BackendError as error:
+                error.args = (self.blame(f" failed: {error}"),)
+                raise
+
+        return answered
+
+    def blame(self, rest: str) -> str:
+        """Return a message that begins with this worker's name, and print its node's address, which that lacks."""
+        self.nodes.announce(self.host)
+        return self.name + rest
+
+
 class Attempt:
     """One attempt to finish a run on the given workers. The `session` notes that NCCL has passed a trial."""
 
     def __init__(self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, session: Session) -> None:
-        self.places, self.terms, self.audience = places, terms, audience
+        self.began = time.perf_counter()
+        # Blocks with near numbers are neighbours, and Ray does not number the actors of a node together.
+        hosts = [place.host for place in places]
+        places = sorted(places, key=lambda place: hosts.index(place.host))
+        self.places = [NumberedWorker(place, k, session.nodes) for k, place in enumerate(places)]
+        session.echo.follow({k: declared(OutputTraits, place).output for k, place in enumerate(places)})
+        self.terms, self.audience = terms, audience
         self.run, self.session = run, session
         self.blocks = blocks(run.schedule, len(places))
         self._stop_asked = False
 
     def result(self, can_grow: Callable[[], bool]) -> Result:
-        began = time.perf_counter()
-        self._begin()
+        preparation = self._begin()
         outcomes = self._outcomes(can_grow)
         first, *others = (outcome.result for outcome in outcomes)
         assert first is not None
         everyone = [first, *(other for other in others if other)]
         return replace(
             self._completed(first),
-            seconds=time.perf_counter() - began,
+            worker_times=tuple(self._times(k, one, preparation) for k, one in enumerate(everyone)),
             bytes_crossed=sum(one.bytes_crossed for one in everyone),
             dropped=sum(one.dropped for one in everyone),
         )
+
+    def _times(self, worker: int, result: Result, preparation: float) -> dict[str, Any]:
+        """Return a worker's row of the summary. Its start includes the seconds of `preparation` by this process."""
+        (row,) = result.worker_times
+        node = self.session.nodes.number(self.places[worker].host)
+        return {"worker": worker, "node": node, **row, "start": preparation + row["start"]}
 
     def _completed(self, result: Result) -> Result:
         """Add to a worker's result what has come before it."""
@@ -367,15 +417,10 @@ class Attempt:
         history, count = self.audience.history, len(self.places)
         return replace(result, history=history, places=count, run=self.run)
 
-    def _begin(self) -> None:
+    def _begin(self) -> float:
+        """Check the workers, and let them train. Return the seconds since the attempt has begun."""
         terms = self.terms
-        try:
-            check_versions([hello(), *self._asked("hello", terms.start_timeout)])
-        except VersionError as error:
-            raise BackendError(str(error)) from None
-        # Blocks with near numbers are neighbours, and Ray does not number the actors of a node together.
-        hosts = [place.host for place in self.places]
-        self.places = sorted(self.places, key=lambda place: hosts.index(place.host))
+        self._check_versions()
         self._introduce()
         self._check_data()
         self._check_storage()
@@ -394,6 +439,7 @@ class Attempt:
             self.audience.keep_last is not None,
             replace(declared(KeeperTraits, self.audience.keeper), keep_last=None),
             bool(stop_hooks(self.audience.observers)),
+            remote=terms.remote,
         )
         if terms.device != "cpu":
             job = replace(job, gpus=self._gpu_models())
@@ -408,6 +454,15 @@ class Attempt:
         ]
         for answer in answers:
             answer(terms.start_timeout)
+        return time.perf_counter() - self.began
+
+    def _check_versions(self) -> None:
+        own = hello()
+        for worker, other in zip(self.places, self._asked("hello", self.terms.start_timeout), strict=True):
+            try:
+                check_versions([own, other])
+            except VersionError as error:
+                raise BackendError(worker.blame(f": {error}")) from None
 
     def _gpu_models(self) -> list[GpuModel]:
         """Return the models of the workers' GPUs. Raise BrokenGpu if one does not compute."""
@@ -416,9 +471,9 @@ class Attempt:
         for k, answer in enumerate(asked):
             found = answer(self.terms.start_timeout)
             if isinstance(found, str):
-                host = self.places[k].host
-                error = BrokenGpu(f"the GPU of worker {k} on {host} fails ({found}); CUDA_VISIBLE_DEVICES can hide it")
-                error.host = host
+                worker = self.places[k]
+                error = BrokenGpu(f"the GPU of {worker.blame('')} fails ({found}); CUDA_VISIBLE_DEVICES can hide it")
+                error.host = worker.host
                 raise error
             if found:
                 models.append(found)
@@ -433,9 +488,9 @@ class Attempt:
             until = time.monotonic() + seconds
             while True:
                 outcomes = [report.outcome for report in self._asked("report", self.terms.timeout)]
-                for k, outcome in enumerate(outcomes):
+                for worker, outcome in zip(self.places, outcomes, strict=True):
                     if outcome and outcome.kind == "failed":
-                        raise NcclFailed(f"worker {k}: {outcome.sentence}")
+                        raise NcclFailed(worker.blame(f": {outcome.sentence}"))
                 if all(outcomes):
                     return
                 if time.monotonic() > until:
@@ -455,14 +510,9 @@ class Attempt:
 
     def _check_data(self) -> None:
         """Raise BackendError if a worker reads other data or files than this process under the same names."""
-        own = data_digest(self.run)
-        answers = [worker.ask("data_digest", self.run, TorchFlags.current()) for worker in self.places]
-        for worker, answer in zip(self.places, answers, strict=True):
-            if answer(self.terms.start_timeout) != own:
-                raise BackendError(
-                    f"the data or the files of the run are others on {worker.host} than here; give all nodes the same, "
-                    "and name files by paths that they share"
-                )
+        expected = self.session.data_checks.expected(self.run, self.terms.remote)
+        for answer in [worker.ask("check_data", self.run, expected, TorchFlags.current()) for worker in self.places]:
+            answer(self.terms.start_timeout)
 
     def _check_storage(self) -> None:
         """Raise BackendError if a worker cannot use the shared storage. A restart waits for the end of an outage."""
@@ -475,7 +525,7 @@ class Attempt:
                 answer = worker.ask("open_storage", address)
             if problem:
                 raise BackendError(
-                    f"storage: on the node {worker.host}, {problem}; every node must reach it, with the same mount or "
+                    f"storage: for {worker.blame('')}, {problem}; every node must reach it, with the same mount or "
                     "with credentials and endpoint in the environment of `ray start`"
                 )
         self.audience.storage_worked = True
@@ -497,7 +547,7 @@ class Attempt:
                 reports = self._reports()
             outcomes = [report.outcome for report in reports]
             ended = [outcome for outcome in outcomes if outcome]
-            _raise_failure(outcomes, self._completed)
+            _raise_failure(self.places, outcomes, self._completed)
             if len(ended) == len(outcomes):
                 return ended
             self._pass_on_stop()
@@ -510,6 +560,7 @@ class Attempt:
     def _reports(self) -> list[Report]:
         """Collect the reports of all workers and pass them to the audience."""
         reports: list[Report] = self._asked("report", self.terms.timeout)
+        self.session.echo.poll()
         for report in reports:
             self.audience.hear(report, self._fetch)
         while self.audience.answers:
@@ -528,7 +579,9 @@ class Attempt:
         return [answer(timeout) for answer in answers]
 
 
-def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Result], Result]) -> None:
+def _raise_failure(
+    workers: Sequence[NumberedWorker], outcomes: Sequence[Outcome | None], completed: Callable[[Result], Result]
+) -> None:
     """Raise the error of the first worker that failed. Errors about lost peers come last, as consequences."""
     kinds = {outcome.kind: (k, outcome) for k, outcome in reversed(list(enumerate(outcomes))) if outcome}
     if "diverged" in kinds:
@@ -537,16 +590,26 @@ def _raise_failure(outcomes: Sequence[Outcome | None], completed: Callable[[Resu
         raise Diverged(outcome.sentence, outcome.step, outcome.twin)
     if failure := kinds.get("gpu_failed") or kinds.get("failed"):
         place, outcome = failure
-        message = f"place {place} failed: {outcome.sentence}"
+        message = workers[place].blame(f" failed: {outcome.sentence}")
         of_gpu = outcome.kind == "gpu_failed"
         error = gpu_error(WorkerGpuError, message, outcome.cause) if of_gpu else BackendError(message)
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
         vars(error)[TRACE] = outcome.trace
         vars(error)[ADVICE] = outcome.advice
+        vars(error)[WORKER_TRACEBACK] = outcome.traceback
         with ShortTraceback():
             raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):
         raise Stopped(kinds["stopped"][1].step)
     if "peer_lost" in kinds:
-        raise PlaceLost(kinds["peer_lost"][1].sentence)
+        place, outcome = kinds["peer_lost"]
+        raise PlaceLost(workers[place].blame(f": {outcome.sentence}"))
+
+
+def failure_of(error: Exception, remote: bool) -> BackendError:
+    """Return the error that a worker sends to the supervisor when a call of one of its methods has failed."""
+    failure = BackendError(sentence_of(error, remote))
+    vars(failure)[ADVICE] = version_advice(error)
+    vars(failure)[WORKER_TRACEBACK] = traceback_of(error)
+    return failure

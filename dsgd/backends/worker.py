@@ -18,9 +18,11 @@ from queue import SimpleQueue
 from threading import Condition, Event, Thread
 from typing import TYPE_CHECKING, Any, Literal
 
+from dsgd.backends.data_check import ExpectedData, check_data
 from dsgd.backends.devices import gpu_problem, gpus_of, load_torch
 from dsgd.backends.mixed_gpus import GpuModel, check_same_draws, model_of
 from dsgd.backends.transfer import state_template
+from dsgd.backends.worker_errors import anonymous, sentence_of, traceback_of
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import naming_gpu_errors, torch_error
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
@@ -28,15 +30,17 @@ from dsgd.ensemble.params import shared_mask
 from dsgd.ensemble.resources import available
 from dsgd.ensemble.state import mapped, named_tensors, with_tensors
 from dsgd.ensemble.threads import in_thread
+from dsgd.ensemble.timesheet import Spending, Timesheet
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.ensemble.transfers import to_host
-from dsgd.errors import Diverged, GpuError, describe_error
+from dsgd.errors import Diverged, GpuError
 from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients.covariance import _recorded
 from dsgd.introspection.user_frames import Trace, trace_of, version_advice
 from dsgd.metrics import Values
+from dsgd.storage.host import _device_name
 from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
 from dsgd.storage.shared import MARKER, Storage, StorageError
 from dsgd.training.engine.checkpoint_schedule import state_bytes
@@ -45,7 +49,6 @@ from dsgd.training.engine.loop import STEPS_BETWEEN_ASKING, KeeperTraits, Result
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.engine.twins.together import by_replica
 from dsgd.training.memory import Room, given_memory
-from dsgd.training.provenance.fingerprint import data_digest
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -68,7 +71,8 @@ class Job:
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
     The workers train under `flags`, and take `memory` for their available bytes, by default those of the process
     that creates the job. `keeping` has the keeper's other settings. With `asks_to_stop`, the first worker waits at
-    each evaluation for the supervisor's callbacks. `gpus` are the models of all workers' GPUs.
+    each evaluation for the supervisor's callbacks. `gpus` are the models of all workers' GPUs. `remote` workers
+    may have other disks and packages than the supervisor.
     """
 
     run: Run
@@ -86,6 +90,7 @@ class Job:
     flags: TorchFlags = field(default_factory=TorchFlags.current)
     memory: float | None = field(default_factory=given_memory)
     gpus: Sequence[GpuModel] = ()
+    remote: bool = False
 
     @property
     def peer_timeout(self) -> float:
@@ -114,6 +119,7 @@ class Outcome:
     cause: RuntimeError | None = None  # torch's error behind a failure of the GPU
     twin: str = ""  # the one that has diverged
     advice: Sequence[str] = ()  # on a torch or Ray that is newer than tested
+    traceback: str = ""  # of a failure
 
 
 @dataclass(frozen=True)
@@ -199,10 +205,10 @@ class Rank:
     def know(self, plugins: Sequence[Plugin]) -> None:
         """Accept the plug-ins. Unpickling them has already run the files and defined their classes."""
 
-    def data_digest(self, run: Run, flags: TorchFlags) -> str:
-        """Return a digest of the data and files that the run reads on this machine."""
+    def check_data(self, run: Run, expected: ExpectedData, flags: TorchFlags) -> None:
+        """Raise an error unless the run reads the driver's data and files on this machine."""
         with flags.applied():  # a user's data may be made in torch's default dtype
-            return data_digest(run)
+            check_data(run, expected)
 
     def gpu_model(self, device: str, me: int) -> GpuModel | str | None:
         """Try this worker's GPU. Return its model, or the problem; None if the worker takes the CPU."""
@@ -328,29 +334,29 @@ def _try_nccl(sitting: Sitting, job: Job, me: int, host: str, device: Any) -> No
         nccl.try_out(sitting.transport)
         sitting.end(Outcome("done"))
     except Exception as error:
-        sitting.end(Outcome("failed", " ".join(str(error.__cause__ or error).split())[:300]))
+        sitting.end(Outcome("failed", " ".join(anonymous(str(error.__cause__ or error)).split())[:300]))
 
 
 def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> None:
     """Train, and store the outcome in `sitting`."""
+    timesheet = Timesheet()
     try:
-        with naming_gpu_errors(job.run.plain), job.flags.applied():
-            result = _trained(sitting, job, me, host, meeting, world)
+        with naming_gpu_errors(job.run.plain), job.flags.applied(), timesheet.counting():
+            result = _trained(sitting, job, me, host, meeting, world, timesheet)
         sitting.end(Outcome("done", result=_numbers_of(result)))
     except Stopped as stopped:
         sitting.end(Outcome("stopped", step=stopped.step))
     except Diverged as error:
         sitting.end(Outcome("diverged", str(error), error.step, twin=error.twin))
     except PeerLost as error:
-        sitting.end(Outcome("peer_lost", str(error)))
+        sitting.end(Outcome("peer_lost", anonymous(str(error))))
     except BaseException as error:
         kind: Literal["gpu_failed", "failed"] = "gpu_failed" if isinstance(error, GpuError) else "failed"
-        sentence = " ".join([describe_error(error), *vars(error).get("__notes__", ())])
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
         cause = torch_error(error) if kind == "gpu_failed" else None
-        advice = version_advice(error)
-        sitting.end(Outcome(kind, sentence, result=trained, trace=trace_of(error), cause=cause, advice=advice))
+        outcome = Outcome(kind, sentence_of(error, job.remote), result=trained, trace=trace_of(error), cause=cause)
+        sitting.end(replace(outcome, advice=version_advice(error), traceback=traceback_of(error)))
 
 
 def _numbers_of(result: Result) -> Result:
@@ -358,7 +364,9 @@ def _numbers_of(result: Result) -> Result:
     return replace(result, params={}, best_params={}, twin_params={}, history=[], run=None)  # type: ignore[arg-type]  # see Result.run
 
 
-def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None) -> Result:
+def _trained(
+    sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: World | None, timesheet: Timesheet
+) -> Result:
     import torch
 
     from dsgd.backends.local import threads_for
@@ -369,6 +377,7 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
     device = device_of(job, me)
     if device.type == "cuda":
         torch.cuda.set_device(device)
+        timesheet.synchronize = torch.cuda.synchronize
     job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
     communicator = Distributed(job.blocks, transport, job.patience)
@@ -391,7 +400,8 @@ def _trained(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world
             keeper.offer("best", result.best_step, result.best_params)
         if result.twin_params:
             keeper.offer("twins", sitting.step, result.twin_params)
-        return result
+    row = {"device": _device_name(str(device)), "replicas": len(job.blocks[me]), **timesheet.row()}
+    return replace(result, worker_times=(row,))
 
 
 def _room_for(given: float | None, device: torch.device, workers: int, world: World | None) -> Room:
@@ -413,7 +423,7 @@ def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> 
         store.set(f"ready {me}", "")
         store.wait([f"ready {k}" for k in range(len(job.blocks))], timedelta(seconds=job.start_timeout))
     except RuntimeError as error:
-        raise PeerLost(f"not all {len(job.blocks)} places were ready within {job.start_timeout:g} s") from error
+        raise PeerLost(f"not all {len(job.blocks)} workers were ready within {job.start_timeout:g} s") from error
     if job.carrier == "gloo":
         return Gloo(store, me, len(job.blocks), host, job.peer_timeout)
     assert sitting.transport
@@ -468,10 +478,11 @@ class _Keeper:
         """Copy the tensors for the driver, once it has saved the previous ones of their kind. All workers call it."""
         sitting = self.sitting
         n = 1 if kind == "twins" else self.run.n
-        with sitting.lock:
-            sitting.lock.wait_for(lambda: kind not in sitting.offers)
         template = named_tensors(whole) if whole else {name: empty_like(one, rows=n) for name, one in tensors.items()}
-        sitting.offers[kind] = Offer(tensors, template, whole, self.communicator)
+        with Spending("checkpoints"):
+            with sitting.lock:
+                sitting.lock.wait_for(lambda: kind not in sitting.offers)
+            sitting.offers[kind] = Offer(tensors, template, whole, self.communicator)
         self.communicator.await_all()
         if self.communicator.leads:
             sitting.tell("offered", kind, step)
@@ -513,12 +524,12 @@ def hello() -> Hello:
 
 
 def check_versions(hellos: Sequence[Hello]) -> None:
-    """Raise VersionError if two workers have versions that compute different numbers."""
+    """Raise VersionError if a worker has versions that compute other numbers than the first, the driver's."""
     first = hellos[0]
     for other in hellos[1:]:
         for what, version in first.versions.items():
             if other.versions.get(what) != version:
                 raise VersionError(
-                    f"{what} differ: {version} on {first.node}, {other.versions.get(what)} on {other.node}; "
+                    f"{what} differ: {version} in the driver, {other.versions.get(what)} in the worker; "
                     "install the same on all nodes"
                 )

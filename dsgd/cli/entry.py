@@ -12,8 +12,8 @@ import re
 import sys
 import warnings
 from bdb import BdbQuit
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -108,7 +108,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that spin while they wait stall a shared machine
     typed = sys.argv[1:] if arguments is None else arguments
     try:
-        status = _app_for(typed)(args=arguments, prog_name="dsgd", standalone_mode=False)
+        with _without_runtime_env(arguments) as others:
+            status = _app_for(typed)(args=others, prog_name="dsgd", standalone_mode=False)
         return status if isinstance(status, int) else 0
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -128,6 +129,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
                     lines = [*hints, *map(_without_settings_hint, lines)]
         output.say(*_user_frames(error), *map(for_command, lines), *version_advice(error))
         return status
+
+
+@contextmanager
+def _without_runtime_env(arguments: Sequence[str] | None) -> Iterator[Sequence[str] | None]:
+    """Yield the arguments without those of `backend.runtime_env`, which thus reach the backend and no folder."""
+    typed = sys.argv[1:] if arguments is None else arguments
+    own = [word for word in typed if re.match(r"\s*backend\.runtime_env\s*[.=]", word)]
+    if not own:
+        yield arguments
+        return
+    from dsgd.config.runtime_env import typed_runtime_env  # too slow for `dsgd --help`
+
+    with typed_runtime_env(own):
+        yield [word for word in typed if word not in own]
 
 
 def _user_frames(error: BaseException) -> list[str]:

@@ -15,6 +15,7 @@ from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.display.console import say as say
 from dsgd.reports.formatting import CONTROLS, plain_lines, written
 from dsgd.reports.selection import Selection, reported_columns, selection_notes
+from dsgd.reports.workers import COLUMNS, worker_rows
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.safe_yaml import flat
 
@@ -67,7 +68,7 @@ def of_run(summary: Mapping[str, Any]) -> str:
     """Format a run's folder, speed, number of workers, main metrics, a dozen others, and the step of an early end."""
     row = summary["metrics"]
     told = ("status", "stopped_early", "run_dir", "steps", "planned_steps", "seconds", "replica_steps_per_second")
-    pace = {name: summary[name] for name in (*told, "quarantined_nodes") if name in summary}
+    pace = {name: summary[name] for name in (*told, "quarantined_nodes", "traceback") if name in summary}
     if "execution" in summary and summary.get("kernels") in ("vmapped", "in_turn", "plain"):
         pace["execution"] = summary["execution"]
     early = {"metrics_as_of_step": row["step"]} if row and summary["status"] != "ok" else {}
@@ -79,6 +80,8 @@ def of_run(summary: Mapping[str, Any]) -> str:
     values = row | summary.get("derived", {})
     shown = reported_columns([name for name in names if row.get(name) is not None], selections, [values])
     text = pairs(pace | early | shared | {name: values[name] for name in shown})
+    if timed := worker_rows(summary):
+        text += "\n\nseconds of each worker:\n" + columns([COLUMNS, *([*map(cell, cells)] for cells in timed)])
     text = with_notes(text, selection_notes(shown, selections))
     return with_warnings(text, (Symptom(**one) for one in summary.get("symptoms", ())))
 

@@ -16,6 +16,7 @@ from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import of_replaced_components, with_overrides
 from dsgd.config.plugins import Unloaded, check_plugins
+from dsgd.config.runtime_env import refuse_stored, with_typed
 from dsgd.config.short_forms import SHORT_KEYS, spelled_out
 from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
@@ -140,7 +141,8 @@ def backend_and_keeping(content: Mapping[str, Any], overrides: Sequence[str]) ->
 
 
 def _backend(given: Mapping[str, Any]) -> Any:
-    return part(BACKENDS, "local", given.get("backend", {}), "backend")
+    refuse_stored(given.get("backend"))
+    return with_typed(part(BACKENDS, "local", given.get("backend", {}), "backend"))
 
 
 def content_of(path: Path) -> dict[str, Any]:

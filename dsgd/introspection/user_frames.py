@@ -15,7 +15,7 @@ from traceback import StackSummary, extract_tb, format_exception
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dsgd.errors import USER_FILES, Diverged, one_line
+from dsgd.errors import USER_FILES, WORKER_TRACEBACK, Diverged, one_line
 from dsgd.introspection.own_code import is_installed
 from dsgd.introspection.versions import TESTED, newer_than_tested
 
@@ -168,7 +168,7 @@ class ShortTraceback:
         chain = _chain(error)
         advice = vars(error)[ADVICE] = version_advice(error)
         if not (trace := trace_of(error)):
-            _replace_note(chain, "\n".join(advice))
+            _replace_note(chain, "\n".join([*_worker_traceback(chain), *advice]))
             return
         vars(error)[TRACE] = trace
         shown = _shown(_entries(chain))
@@ -187,6 +187,14 @@ class ShortTraceback:
             # The cause shows what the short traceback leaves out: the line at which a library has raised it.
             error.__cause__ = original.with_traceback(_linked(_entries([original])[-1:]))
         error.__traceback__ = _linked(shown)
+
+
+def _worker_traceback(chain: Sequence[BaseException]) -> list[str]:
+    """Return the lines with the traceback of a worker's error, if the user asks for whole tracebacks."""
+    for link in chain if is_debugging() else ():
+        if WORKER_TRACEBACK in vars(link):
+            return ["In a worker:", vars(link)[WORKER_TRACEBACK]]
+    return []
 
 
 class _Note(str):

@@ -12,6 +12,7 @@ from dsgd.training.provenance.own_parts import described
 from dsgd.training.provenance.plugins import recorded
 from dsgd.training.run import Run
 
+RUNTIME_ENV = "runtime_env"  # a setting of Ray's backend that can run code, so no file holds it
 BESIDE_RUN = (
     "name",
     "checkpoint_every",
@@ -49,4 +50,5 @@ def beside_run(backend: Any, keeping: Keeping) -> dict[str, Any]:
     # No file can name a backend of the user's own. The results are the same on the default one.
     name = next((name for name, kind in BACKENDS.items() if type(backend) is kind), None)
     where = {"backend": {"name": name, **asdict(backend)}} if name else {}
+    where.get("backend", {}).pop(RUNTIME_ENV, None)
     return dict(jsonable(asdict(keeping) | where))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import diagnose
 from dsgd.quantities import FULL_EPSILON, MESSAGE_AGE, REPLICA_ACCURACIES, REPORT_CARDS, number_in
-from dsgd.reports import measurements
+from dsgd.reports import measurements, workers
 from dsgd.reports.formatting import duration, symbols, without_controls
 from dsgd.reports.geometry import TITLE as GEOMETRY
 from dsgd.reports.geometry import geometry_figures
@@ -21,7 +21,7 @@ from dsgd.reports.roster import Roster, listed, recorded_roster
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import AT_BEST, Selection, reported_columns, selection_notes
 from dsgd.storage.node_file import NodeData, read_node_data
-from dsgd.storage.run_folder import to_json
+from dsgd.storage.run_folder import TRACEBACK, to_json
 from dsgd.storage.run_record import flat
 from dsgd.targets import SECONDS
 
@@ -140,6 +140,8 @@ def run_report(
     main = [figure for quantity, figure in curves if quantity in MAIN_FIGURES]
     further = [figure for quantity, figure in curves if quantity not in MAIN_FIGURES]
     tables = [last_table(record), history_table(record), replicas_table(record, roster), *found.tables]
+    if timed := workers.worker_rows(record.summary):
+        tables.append(Table("Workers", workers.COLUMNS, timed, workers.CAPTION, names=True))
     tables += [config_table(record), events_table(record)]
     selection = selection or Selection()
     if selection.active and (derived := selection.columns(record.rows)):
@@ -238,6 +240,8 @@ def headline(record: Record) -> list[str]:
         said += [f"Stopped early: {reason}."]
     if error := record.summary.get("error"):
         said += [str(error)] * (not record.running)
+    if "traceback" in record.summary and not record.running:
+        said.append(f"The worker's traceback is in {TRACEBACK}.")
     return said
 
 

@@ -4,8 +4,9 @@
     summary.json  checkpoints/ckpt-000200 (see dsgd.recording.checkpoints)  inputs/ (see dsgd.storage.inputs)
     identity.json (see dsgd.recording.identity)  best.safetensors (see dsgd.recording.best_model)
     traffic.json (see dsgd.ensemble.ledger)  twins.safetensors (see dsgd.recording.twin_models)
+    traceback.txt (of the worker whose error has ended the run)
 
-All files are YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
+All files are text, YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
 infinities. `summary.json` is written last and atomically, so a folder without it is an unfinished run.
 """
 
@@ -22,7 +23,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd.errors import Diverged, InputError, OtherFormat
+from dsgd.errors import WORKER_TRACEBACK, Diverged, InputError, OtherFormat
 from dsgd.errors import describe_error as describe_error
 from dsgd.quantities import REPLICA_ACCURACIES
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
@@ -59,7 +60,8 @@ Row = dict[str, Any]
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 CONFIG, SUMMARY = "config.yaml", "summary.json"
-PARAMETER_NAMES = "parameter_names"  # in the summary
+TRACEBACK = "traceback.txt"
+PARAMETER_NAMES, WORKERS = "parameter_names", "workers"  # in the summary
 METRICS, EVENTS = "metrics.jsonl", "events.jsonl"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
 
@@ -228,6 +230,9 @@ class RunFolder:
             if isinstance(error, Diverged):
                 self.measured(error.row())
                 self._keep(error.traffic)
+            if traceback := vars(error).get(WORKER_TRACEBACK):
+                write_atomically(self.path / TRACEBACK, traceback)
+                facts["traceback"] = TRACEBACK
             return self._close(status, facts)
         except OSError as full:
             return self._summary(status, {**facts, "unwritten": full.strerror or str(full)})
@@ -241,6 +246,8 @@ class RunFolder:
 
     def _close(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
         summary = self._summary(status, facts)
+        if "traceback" not in facts:  # that of an earlier attempt
+            (self.path / TRACEBACK).unlink(missing_ok=True)
         self.event("finished" if status == "ok" else status, **{k: v for k, v in facts.items() if k == "error"})
         write_summary(self.path, summary)
         return summary

@@ -19,6 +19,7 @@ from dsgd.data.sampling import PoissonSampler
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import token_weights
 from dsgd.ensemble.objective import Batch, Network
+from dsgd.ensemble.timesheet import Spending
 from dsgd.ensemble.transfers import to_device
 from dsgd.metrics import Split
 from dsgd.metrics.numerics.unshuffled import UnshuffledSplit
@@ -198,12 +199,13 @@ class Feed:
 
     def examples(self, step: int) -> tuple[Tensor, Tensor]:
         """Return each replica's inputs (rows, B, ...) and labels (rows, B) of this step."""
-        if self.lazy:
-            x, y = self._read(self.lazy, step)
-        else:
-            indices = self._indices(step)
-            x, y = _rows(self.x, indices), _rows(self.y, indices)
-        return self.augment(x, y, self.rows, step) if self.augment else (x, y)
+        with Spending("data"):
+            if self.lazy:
+                x, y = self._read(self.lazy, step)
+            else:
+                indices = self._indices(step)
+                x, y = _rows(self.x, indices), _rows(self.y, indices)
+            return self.augment(x, y, self.rows, step) if self.augment else (x, y)
 
     def _read(self, lazy: Steps, step: int) -> tuple[Tensor, Tensor]:
         inputs, labels = lazy.of(self.rows, step)
@@ -275,10 +277,11 @@ class Feeds:
     def batch(self, network: Network, step: int) -> Batch:
         """Return each row's mini-batch of this step."""
         chunk, row = divmod(step, self.feeds[0][0].sampler.chunk_steps)
-        if self._latest is None or self._latest[0] != chunk:
-            self._latest = chunk, self._table(chunk)
-        indices = self._latest[1][row]
-        batch = Batch(network, _rows(self.x, indices), _rows(self.y, indices))
+        with Spending("data"):
+            if self._latest is None or self._latest[0] != chunk:
+                self._latest = chunk, self._table(chunk)
+            indices = self._latest[1][row]
+            batch = Batch(network, _rows(self.x, indices), _rows(self.y, indices))
         return batch if self._scale is None else _weighted(batch, self._scale)
 
     def _table(self, chunk: int) -> Tensor:

@@ -269,7 +269,7 @@ def test_ray_tasks_restart_once_and_leave_a_broken_gpu_alone(small, tmp_path, mo
     def task(*arguments):
         import torch
 
-        from dsgd.backends import devices, ray_tasks
+        from dsgd.backends import devices, ray_task
 
         def device_of(name):
             if os.environ["CUDA_VISIBLE_DEVICES"] == "0":
@@ -277,10 +277,10 @@ def test_ray_tasks_restart_once_and_leave_a_broken_gpu_alone(small, tmp_path, mo
             return torch.device("cpu")
 
         devices.torch_device = device_of
-        ray_tasks.LocalBackend = lambda name: LocalBackend(str(device_of(name)))
-        ray_tasks._train(*arguments)
+        ray_task.LocalBackend = lambda name: LocalBackend(str(device_of(name)))
+        return ray_task.train_in_task(*arguments)
 
-    monkeypatch.setattr(ray_tasks, "_train", task)
+    monkeypatch.setattr(ray_tasks, "train_in_task", task)
     metric = failing(tmp_path, 1)
     groups = [RecordedGroup([small(steps=4, seed=seed, metrics=[metric])]) for seed in range(2)]
     with local_cluster(2, num_gpus=2):

@@ -74,7 +74,8 @@ def test_a_plug_in_that_cannot_be_run_there_is_said_in_a_sentence(dsgd_command, 
     status, _, err = dsgd_command("run", *SMALL, *words)
     said = [line for line in err.splitlines() if line.startswith("failed: ")]
     assert (status, len(said)) == (1, 1)
-    assert said[0].endswith("failed: InputError: here.py cannot be loaded: OSError: not here (line 2)")
+    assert said[0].startswith("failed: worker 0 failed: InputError: here.py cannot be loaded: OSError: not here")
+    assert "line 2" in said[0]
 
 
 @pytest.mark.slow

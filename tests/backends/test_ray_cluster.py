@@ -82,12 +82,12 @@ def test_the_users_own_connection_keeps_its_mode(home, monkeypatch, address):
 def test_an_open_cluster_is_accepted_on_the_command_line(home, monkeypatch, capsys, accepted):
     """The flag reaches the backend, and the backend's connection."""
     from dsgd import cli
-    from dsgd.backends import ray_actors
+    from dsgd.backends import ray_session
 
-    def refused(address, insecure, cpus):
+    def refused(address, insecure, *_):
         raise BackendError(f"{address} insecure={insecure}")
 
-    monkeypatch.setattr(ray_actors, "connected", refused)
+    monkeypatch.setattr(ray_session, "connected", refused)
     words = ["run", "task=digits", "steps=1", "backend=ray", "backend.address=10.1.2.3:6379"]
     words += ["--insecure-cluster"] * accepted
     assert cli.main([*words, "--dry-run", "--json"]) == 0

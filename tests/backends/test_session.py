@@ -2,7 +2,6 @@
 
 import gc
 import os
-from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
@@ -99,7 +98,7 @@ def test_a_driver_without_a_gpu_tries_the_clusters_gpus_once(small, monkeypatch)
     asked, backend = [], RayBackend(2, address="auto")
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     monkeypatch.setattr(ray, "cluster_resources", lambda: {"GPU": 2})
-    monkeypatch.setattr(ray_actors, "connected", lambda *_: nullcontext())
+    monkeypatch.setattr(ray_actors, "connect", lambda *_: None)
     monkeypatch.setattr(ray_actors, "gpus_have_cuda", lambda seconds: asked.append(seconds) or True)
     monkeypatch.setattr(ray_actors, "supervise", lambda fleet, terms, *_: terms.device)
     with reusing_workers():

@@ -225,7 +225,7 @@ def test_a_node_without_the_mount_is_named_before_the_first_step(small, fleet, t
         return fleet.kept[1].ask(method, *([str(tmp_path / "unmounted")] if method == "open_storage" else given))
 
     backend, seen = on_workers(Kept([fleet.kept[0], SimpleNamespace(host="far", ask=ask)]), 2), Seen()
-    with pytest.raises(BackendError, match=r"^storage: on the node far, .*unmounted could not be read"):
+    with pytest.raises(BackendError, match=r"^storage: for worker 1 on cluster node 1, .*unmounted could not be read"):
         dsgd.train(small(), backend=backend, out="run", storage="shared", observers=[seen])
     assert (seen.steps, seen.rows) == ([0], [])
 

@@ -9,11 +9,10 @@ import torch
 
 from dsgd.backends.session import Session
 from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost, Terms, supervise
-from dsgd.backends.worker import Hello, VersionError, hello
+from dsgd.backends.worker import Hello, hello
 from dsgd.ensemble.threads import in_thread
 from dsgd.gossip.distributed.transport import store_at
 from dsgd.training.engine.loop import Stopped
-from dsgd.training.provenance.fingerprint import data_digest
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import FAILING, Forked, Keeping, Kept, Seen, patient_terms, undisturbed
 from tests.helpers.tasks import in_task
@@ -47,14 +46,16 @@ def test_nodes_with_other_versions_than_the_owner_are_refused_and_named(small, w
         def places(self, count, least):
             return list(places)
 
-    with pytest.raises(BackendError, match=rf"{what} differ: .* on .*, other on second; install the same on all nodes"):
+    with pytest.raises(
+        BackendError, match=rf"^worker 1: {what} differ: .* in the driver, other in the worker; install"
+    ):
         supervise(Fleet(), Terms(3), small(n=4))
     assert all(place.ended for place in places)
 
 
 def test_a_task_for_another_version_is_not_computed(small):
     other = Hello(1, "elsewhere", {**hello().versions, "torch": "1.0"})
-    with pytest.raises(VersionError, match=r"torch differ: 1.0 on elsewhere"):
+    with pytest.raises(BackendError, match=r"worker 0 failed: .*torch differ: 1.0 in the driver"):
         in_task([small()], other)
 
 
@@ -98,7 +99,7 @@ def test_places_that_read_other_files_are_refused(small, tmp_path, monkeypatch):
             return list(elsewhere)
 
     run = small(topology=Static(Topology("ring", 4, "w.npy")))
-    with pytest.raises(BackendError, match=r"the data or the files of the run are others on 127.0.0.1 than here"):
+    with pytest.raises(BackendError, match=r"^worker 0 failed: the contents of w.npy differ from the driver's"):
         supervise(Fleet(), patient_terms(2), run)
 
 
@@ -195,7 +196,7 @@ def test_the_workers_of_a_node_get_neighbouring_blocks(small):
         def ask(method, *given):
             if method == "begin":
                 held[host] += given[0].blocks[given[1]]
-            return lambda seconds: {"hello": hello(), "data_digest": data_digest(run)}.get(method)
+            return lambda seconds: {"hello": hello()}.get(method)
 
         return SimpleNamespace(host=host, ask=ask)
 

@@ -222,3 +222,8 @@ def test_the_slurm_script_for_several_nodes_starts_ray_on_each_and_an_actor_for_
     (run,) = (call for call in calls if call[0] == "dsgd")
     backend = load(None, ["task=digits", *(word for word in run if "=" in word)]).backend
     assert (backend.address, backend.actors) == ("auto", 12)
+
+    (tmp_path / "calls").unlink()
+    with sbatch(tmp_path, script, dsgd="", ray="exit 1", srun="") as job:  # another job's head has the port
+        assert job.wait(DEADLINE) == 1
+    assert [call[0] for call in calls_in(tmp_path)] == ["ray"]

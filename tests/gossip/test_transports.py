@@ -145,7 +145,7 @@ def test_a_peer_that_is_silent_is_lost_after_the_timeout(size):
     connected_too = threading.Event()  # a timeout closes all connections, also one that the peer still sets up
     lost, stayed = connected([lambda place: connected_too.wait(DEADLINE) and waits(place), silent])
     assert (type(lost), stayed) == (PeerLost, True)
-    assert f"place 1 is gone, or did not answer place 0 within {MOMENT} s" in str(lost)
+    assert f"worker 1 is gone, or did not answer worker 0 within {MOMENT} s" in str(lost)
 
 
 @pytest.mark.events
@@ -204,11 +204,11 @@ def test_a_letter_is_read_as_often_as_asked_also_after_later_ones(ends):
         there.write(number, letter)
     assert here.read(5, None) == here.read(5, 0.0) == b"due"
     assert here.read(2, None) == b""
-    with pytest.raises(MessageError, match="place 1 is at exchange 5, due was 4"):
+    with pytest.raises(MessageError, match="worker 1 is at exchange 5, due was 4"):
         here.read(4, None)
     assert here.read(6, 0.01) is None
     there.write(7, b"")
-    with pytest.raises(MessageError, match="place 1 is at exchange 7, due was 6"):
+    with pytest.raises(MessageError, match="worker 1 is at exchange 7, due was 6"):
         here.read(6, None)
 
 
@@ -219,7 +219,7 @@ def test_at_the_death_of_the_other_end_a_line_is_lost_at_once(ends):
     del there
     assert here.read(1, None) == b"last"
     for lost in (lambda: here.read(2, None), lambda: here.write(2, b"")):
-        with pytest.raises(PeerLost, match=f"place 1 is gone, or did not answer place 0 within {DEADLINE:g} s"):
+        with pytest.raises(PeerLost, match=f"worker 1 is gone, or did not answer worker 0 within {DEADLINE:g} s"):
             lost()
 
 

@@ -181,12 +181,11 @@ class Cluster:
     """A Ray cluster on hosts, the first of which is its head; locked by a token that all of them have, or open.
 
     Only a `watchful` one takes a silent host for dead, after half a minute. With `forks`, the variables of a
-    `ray_forks.worker_server`, its workers are forks. `cpus` has the cores of the hosts that have other than two.
+    `ray_forks.worker_server`, its workers are forks. Each node has its address as its label `host`.
     """
 
-    def __init__(self, hosts, locked=True, watchful=False, forks=None, cpus=()):
+    def __init__(self, hosts, locked=True, watchful=False, forks=None):
         self.hosts, self._settings = hosts, QUIET | PATIENT | CHECKS
-        self._cpus = dict(cpus)
         self._settings |= (LOCKED if locked else OPEN) | (WATCHFUL if watchful else {})
         self._ray = [Path(sys.executable).with_name("ray")]
         if forks:
@@ -240,8 +239,8 @@ class Cluster:
     def _start_once(self, host, *how):
         """The node's daemons; Ray's paths are short, for they hold sockets."""
         own = ("--node-ip-address", host.address, "--temp-dir", str(host.home / "ray"))
-        cpus = self._cpus.get(host, 2)
-        sizes = ("--num-cpus", cpus, "--object-store-memory", str(100 * 2**20), "--disable-usage-stats")
+        own += ("--labels", f"host={host.address}")
+        sizes = ("--num-cpus", "2", "--object-store-memory", str(100 * 2**20), "--disable-usage-stats")
         started = host.run(*self._ray, "start", *how, *own, *sizes, env=self._settings)
         assert started.returncode == 0, started.stdout + started.stderr
 

@@ -57,8 +57,8 @@ def resume(
     from dsgd.cli.train.resume import finished, restore_runs, suggesting_code
     from dsgd.cli.train.resume_all import resume_all
     from dsgd.cli.train.run import go_on
+    from dsgd.recording.output_folder import output_folder
     from dsgd.storage.integrity import damage_of
-    from dsgd.storage.mirror import mirrored
     from dsgd.study.run_store import holds_runs, is_only_tuned
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
@@ -70,7 +70,7 @@ def resume(
     with (
         suggesting_code(run_dir, typed),
         as_options(),
-        mirrored(run_dir, storage),
+        output_folder(run_dir, storage),
         in_original_directory(run_dir, given, overrides) as (folder, code),
     ):
         parts.update(code)

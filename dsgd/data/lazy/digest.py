@@ -9,7 +9,7 @@ from __future__ import annotations
 import dis
 import math
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import partial
@@ -48,7 +48,7 @@ class Contents:
             yield repr(value).encode()
         elif isinstance(value, str | PurePath):
             is_file = os.path.isfile(value) and (isinstance(value, PurePath) or "." in value)
-            yield from _files([os.fspath(value)]) if is_file else [os.fsencode(value)]
+            yield from self.of_files([os.fspath(value)]) if is_file else [os.fsencode(value)]
         elif isinstance(value, bytes):
             yield value[:BYTES]
         elif isinstance(value, type | ModuleType):
@@ -58,6 +58,10 @@ class Contents:
                 self._seen[id(value)] = value
             yield type(value).__name__.encode()
             yield from self._inside(value, depth + 1, folders)
+
+    def of_files(self, paths: Sequence[str]) -> Iterator[bytes]:
+        """Yield the description of a list of files."""
+        return _files(paths)
 
     def _inside(self, value: Any, depth: int, folders: Sequence[str]) -> Iterator[bytes]:
         import torch
@@ -98,9 +102,10 @@ class Contents:
                 yield from self._row(column, depth, folders)
         elif kinds and all(issubclass(kind, str | PurePath) for kind in kinds):
             folder = next((one for one in ("", *folders) if os.path.isfile(os.path.join(one, items[0]))), None)
-            yield from (
-                map(os.fsencode, items) if folder is None else _files([os.path.join(folder, one) for one in items])
-            )
+            if folder is None:
+                yield from map(os.fsencode, items)
+            else:
+                yield from self.of_files([os.path.join(folder, one) for one in items])
         elif kinds <= {*NUMBERS}:
             yield repr(items).encode()
         else:
@@ -114,11 +119,7 @@ def _attributes(value: Any, folders: Sequence[str]) -> tuple[list[Any], list[str
 
     # A wrapper, such as that of functools.cache, holds the name of its function's module.
     held = {name: digest_name(one) if name == "__module__" else one for name, one in vars(value).items()}
-    places = {
-        name: os.fspath(one)
-        for name, one in held.items()
-        if isinstance(one, str | PurePath) and any(word in name.lower() for word in FOLDERS) and os.path.isdir(one)
-    }
+    places = folders_of(held)
     # Dictionaries are caches, or hold what a transform drew last, unless they are the layers of a module.
     found = [(name, one) for name, one in sorted(held.items()) if name not in places and not isinstance(one, dict)]
     found = [(name, one) for name, one in found if "cache" not in name.lower()]
@@ -127,6 +128,15 @@ def _attributes(value: Any, folders: Sequence[str]) -> tuple[list[Any], list[str
     own = [vars(kind) for kind in type(value).__mro__ if not _is_installed(kind.__module__)]
     methods = [one for names in own for name, one in names.items() if isinstance(one, FunctionType) and _acts(name)]
     return [*found, *methods], [*places.values(), *folders]
+
+
+def folders_of(attributes: Mapping[str, Any]) -> dict[str, str]:
+    """Return the attributes that name an existing folder."""
+    return {
+        name: os.fspath(one)
+        for name, one in attributes.items()
+        if isinstance(one, str | PurePath) and any(word in name.lower() for word in FOLDERS) and os.path.isdir(one)
+    }
 
 
 def _acts(method: str) -> bool:

@@ -88,9 +88,14 @@ class Reader:
     def _datasets(self) -> list[Any]:
         return [shallow_copy(part.dataset) for part in self.parts]
 
+    @property
+    def arguments_of_copy(self) -> tuple[Any, ...]:
+        """Return the arguments that create this reader again."""
+        return *(getattr(self, one.name) for one in fields(self)), self.has_float64, self.dtype
+
     def __reduce__(self) -> tuple[Callable[..., Reader], tuple[Any, ...]]:
         """Leave behind the data sets that were read from. Lambdas, which transforms often have, go by value."""
-        given = *(getattr(self, one.name) for one in fields(self)), self.has_float64, self.dtype
+        given = self.arguments_of_copy
         try:
             with open(os.devnull, "wb") as nowhere:
                 pickle.dump(given, nowhere)

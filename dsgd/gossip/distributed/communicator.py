@@ -14,6 +14,7 @@ import numpy as np
 
 from dsgd.declarations import declared
 from dsgd.ensemble.params import Params, Scaled
+from dsgd.ensemble.timesheet import Spending
 from dsgd.ensemble.transfers import column_blocks, to_device, to_host
 from dsgd.gossip.compression import Compressed
 from dsgd.gossip.distributed.exchange import Blocks, Ready, exchange, ready
@@ -148,7 +149,8 @@ class Distributed:
     def total(self, tensor: Tensor) -> Tensor:
         """Return the sum of a tensor over all workers."""
         carried = tensor.to(self.transport.device, copy=True).contiguous()
-        self.transport.total(carried)
+        with Spending("waiting"):
+            self.transport.total(carried)
         return carried.to(tensor.device)
 
     def all_to_all(self, outgoing: Mapping[int, Tensor], counts: Mapping[int, int], like: Tensor) -> dict[int, Tensor]:
@@ -204,10 +206,12 @@ class Distributed:
     def await_all(self) -> None:
         """Wait for all workers without limit, if the transport can: their shares of a measurement may differ."""
         if await_all := declared(TransportTraits, self.transport).await_all:
-            await_all()
+            with Spending("waiting"):
+                await_all()
 
     def await_leader(self) -> None:
-        self.transport.await_leader()
+        with Spending("waiting"):
+            self.transport.await_leader()
 
     def _mixed(self, p: Params, w: MixingMatrix, plus: Scaled | None) -> Tensor:
         if self._begun is None:
@@ -374,8 +378,9 @@ class _Arriving:
 
     def __call__(self, peer: int, patience: float | None = None) -> Tensor | None:
         """Wait for the rows of a peer's message. Return None after the patience; its buffer is then still in use."""
-        if not self.arrivals[peer](patience):
-            return None
+        with Spending("waiting", peer):
+            if not self.arrivals[peer](patience):
+                return None
         self.messages[peer].check(self.number, peer)
         return self.messages[peer].rows
 
@@ -383,10 +388,12 @@ class _Arriving:
         """Wait for all messages now, so that later waits do not ask the transport."""
         for waits in (self.arrivals, self.departures):
             for peer, wait in waits.items():
-                wait(None)
+                with Spending("waiting", peer):
+                    wait(None)
                 waits[peer] = lambda seconds: True
 
     def await_sent(self, patience: float | None = None) -> None:
         """Wait until each peer has taken its message, or the patience is over."""
-        for wait in self.departures.values():
-            wait(patience)
+        for peer, wait in self.departures.items():
+            with Spending("waiting", peer):
+                wait(patience)

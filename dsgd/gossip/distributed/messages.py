@@ -122,11 +122,11 @@ def _header(number: int, sender: int, itemsize: int, count: int, d: int) -> byte
 def _check(carried: Tensor, number: int, sender: int, itemsize: int, count: int, d: int) -> None:
     found, due = carried.numpy()[: FIELDS.size].tobytes(), _header(number, sender, itemsize, count, d)
     if found != due:
-        raise MessageError(f"place {sender} sent {_told(found)}, due was {_told(due)}")
+        raise MessageError(f"worker {sender} sent {_told(found)}, due was {_told(due)}")
 
 
 def _told(header: bytes) -> str:
     mark, number, sender, itemsize, count, d = FIELDS.unpack(header)
     if mark != MARK:
         return f"bytes that are no message of dsgd ({header[:8]!r}...)"
-    return f"exchange {number} from place {sender}, {count} rows of {d} numbers of {itemsize} bytes"
+    return f"exchange {number} from worker {sender}, {count} rows of {d} numbers of {itemsize} bytes"

@@ -75,7 +75,7 @@ class Line:
                 return None
         self._letters = {old: letter for old, letter in self._letters.items() if old > number - KEPT}
         if number not in self._letters:
-            raise MessageError(f"place {self._peer} is at exchange {self._newest}, due was {number}")
+            raise MessageError(f"worker {self._peer} is at exchange {self._newest}, due was {number}")
         return self._letters[number]
 
     def _take(self, seconds: float) -> bool:
@@ -91,7 +91,7 @@ class Line:
         return True
 
     def _lost(self) -> PeerLost:
-        return PeerLost(f"place {self._peer} is gone, or did not answer place {self._me} within {self._timeout:g} s")
+        return PeerLost(f"worker {self._peer} is gone, or did not answer worker {self._me} within {self._timeout:g} s")
 
 
 def lines(store: Store, me: int, mates: Mapping[int, int], timeout: float) -> dict[int, Line]:

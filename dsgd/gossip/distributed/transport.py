@@ -77,8 +77,8 @@ class Gloo:
         try:
             return ask()
         except RuntimeError as error:
-            who = "another place" if peer is None else f"place {peer}"
-            raise PeerLost(f"{who} is gone, or did not answer place {self.me} within {self._timeout:g} s") from error
+            who = "another worker" if peer is None else f"worker {peer}"
+            raise PeerLost(f"{who} is gone, or did not answer worker {self.me} within {self._timeout:g} s") from error
 
 
 def _heard(line: Line, number: int, seconds: float | None) -> bool:
@@ -193,7 +193,7 @@ def _asked_of_group(ask: Callable[[], Any]) -> Any:
     try:
         return ask()
     except RuntimeError as error:
-        raise PeerLost(f"another place is gone, or did not answer in time ({error})") from error
+        raise PeerLost(f"another worker is gone, or did not answer in time ({error})") from error
 
 
 def listening_store(host: str, timeout: float) -> tuple[Store, int]:
@@ -224,4 +224,4 @@ def store_at(host: str, port: int, timeout: float) -> Store:
     try:
         return TCPStore(host, port, is_master=False, timeout=timedelta(seconds=timeout))
     except RuntimeError as error:
-        raise PeerLost(f"the first place does not answer at {host}, port {port} within {timeout:g} s") from error
+        raise PeerLost(f"worker 0 does not answer at its port {port} within {timeout:g} s") from error

@@ -26,7 +26,7 @@ def say_workload(runs: Iterable[Run]) -> None:
 
 
 def _say_advice(event: str, **details: object) -> None:
-    if event in (COSTLY_EVALUATION, SLOW_MEASURING, NOT_KEPT, UNSTABLE, INITIAL_LOSS, TRACING):
+    if event in (COSTLY_EVALUATION, SLOW_MEASURING, NOT_KEPT, UNSTABLE, INITIAL_LOSS, TRACING, "scaling"):
         say(str(details["sentence"]))
 
 

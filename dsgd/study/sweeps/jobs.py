@@ -16,6 +16,7 @@ from dsgd.config.checks import check_backend, check_machine
 from dsgd.declarations import declared
 from dsgd.introspection.user_frames import ShortTraceback
 from dsgd.recording.display.progress import study_progress
+from dsgd.recording.output_folder import output_folder
 from dsgd.recording.recorded import resume_command
 from dsgd.recording.signals import terminable
 from dsgd.recording.tracking import check_trackers
@@ -91,7 +92,7 @@ def execute(
         kept = replace(kept_runs(job, folder, execution), temporary=out is None)
         if out is not None:
             stack.enter_context(_advising(job.kind, folder, kept))
-        stack.enter_context(mirrored(folder, execution.storage, job.kind))
+        stack.enter_context((mirrored if out is None else output_folder)(folder, execution.storage, job.kind))
         is_shared = KINDS[job.kind].shared
         # A program may keep files of its own beside a sweep.
         if not execution.resumed_by and (execution.is_command or not is_shared):

@@ -25,7 +25,7 @@ from dsgd.declarations import declared
 from dsgd.diagnosis import INITIAL_LOSS
 from dsgd.ensemble.gpu_errors import is_assertion, is_fatal
 from dsgd.ensemble.threads import usable_cores
-from dsgd.errors import ConfigError
+from dsgd.errors import WORKER_TRACEBACK, ConfigError
 from dsgd.introspection.user_frames import trace_of, version_advice
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
@@ -287,7 +287,7 @@ class KeptRuns(Execution):
                     raise error
                 # An error holds the tensors of its frames, so only one is kept, and none after a lack of memory.
                 is_first = all(labels.index(label) < labels.index(other) for other in causes)
-                if error and is_first and not is_fatal(error) and (trace_of(error) or version_advice(error)):
+                if error and is_first and not is_fatal(error) and _has_origin(error):
                     causes.clear()
                     causes[label] = error
                 done += 1
@@ -401,6 +401,11 @@ class KeptRuns(Execution):
 
     def _names(self, label: str) -> tuple[str, str]:
         return self.folder.resolve().name, label
+
+
+def _has_origin(error: BaseException) -> bool:
+    """Return True if an error can show more than its message."""
+    return bool(trace_of(error) or version_advice(error) or WORKER_TRACEBACK in vars(error))
 
 
 def _has_failed(stack: RecordedStack) -> bool:

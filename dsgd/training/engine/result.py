@@ -139,6 +139,7 @@ class Result:
     twin_params: dict[str, Tensor] = field(default_factory=dict)
     model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
     read_run: Callable[..., Run] | None = field(default=None, compare=False, metadata=INTERNAL)  # see `partial_run`
+    worker_times: tuple[dict[str, Any], ...] = field(default=(), compare=False, metadata=INTERNAL)  # summary.json's
 
     if not TYPE_CHECKING:
 

@@ -121,6 +121,11 @@ def data_digest(run: Run) -> str:
     return hashlib.sha256("\n".join(data).encode()).hexdigest()
 
 
+def data_hashes(run: Run) -> list[str]:
+    """Return the hashes of the data sets that a run reads."""
+    return [*_data(run)]
+
+
 def own_sources(run: Run, comments: bool = True) -> list[str]:
     """Return the hashes of the user's files that define parts of the run, and of the modules that they import."""
     return [digest for _, digest in own_files(run, comments)]
@@ -167,21 +172,35 @@ def _modules(value: Any) -> Iterator[str]:
             yield from _modules(getattr(value, f.name))
 
 
-def _data(value: Any) -> Iterator[str]:
-    """Yield the hash of every data set in the run: for training, for pre-training, and for metrics."""
-    if isinstance(value, Task) and (name := column_of(value.partition)) is not None:
-        data = value.data.load()
-        with about("task.partition"):
-            digest = column_digest(name, data)
-        yield digest
+def data_sources(run: Run) -> list[Any]:
+    """List every data set in the run: for training, for pre-training, and for metrics."""
+    return [part for part in _data_parts(run) if hasattr(part, "load")]
+
+
+def _data(run: Any) -> Iterator[str]:
+    """Yield the hash of every data set in the run, and of a column by which a task divides one."""
+    for value in _data_parts(run):
+        if isinstance(value, Task) and (name := column_of(value.partition)) is not None:
+            data = value.data.load()
+            with about("task.partition"):
+                digest = column_digest(name, data)
+            yield digest
+        if hasattr(value, "load"):
+            yield value.load().sha256
+
+
+def _data_parts(value: Any) -> Iterator[Any]:
+    """Yield the tasks and the data sets in a value."""
+    if isinstance(value, Task) or hasattr(value, "load"):
+        yield value
     if hasattr(value, "load"):
-        yield value.load().sha256
-    elif isinstance(value, tuple):
+        return
+    if isinstance(value, tuple):
         for item in value:
-            yield from _data(item)
+            yield from _data_parts(item)
     elif is_dataclass(value):
         for f in fields(value):
-            yield from _data(getattr(value, f.name))
+            yield from _data_parts(getattr(value, f.name))
 
 
 @cache

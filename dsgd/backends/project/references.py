@@ -1,0 +1,91 @@
+"""Find the files, folders and modules that runs refer to, by a walk through all that their pickle would hold."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from importlib import import_module
+from pathlib import PurePath
+from types import FunctionType, ModuleType, SimpleNamespace
+from typing import Any
+
+import numpy as np
+import torch
+
+from dsgd.data.changes import file_and_member
+from dsgd.data.lazy.digest import folders_of
+from dsgd.data.lazy.reader import Reader
+from dsgd.introspection.own_code import file_of, is_installed
+from dsgd.training.provenance.plain_code import brings_examples
+from dsgd.training.provenance.plugins import carried
+from dsgd.training.run import Run
+
+LONGEST_PATH = 1024
+CloudPickler: Any = import_module("ray.cloudpickle").CloudPickler
+
+
+@dataclass
+class References:
+    """The existing `files` and `folders` that runs name, as they spell them, and the files of the user's `code`."""
+
+    files: set[str] = field(default_factory=set)
+    folders: set[str] = field(default_factory=set)
+    code: set[str] = field(default_factory=set)
+    has_code: bool = False  # also code without a file, as in a notebook
+
+
+def references_of(runs: Sequence[Run]) -> References:
+    """Return what these runs and the loaded plug-ins refer to."""
+    walk = _Walk()
+    walk.dump((carried(), runs))
+    found = walk.found
+    found.has_code |= bool(carried())
+    found.files.update(str(path) for run in runs for path in run.inputs())
+    for text in walk.texts:
+        file, _ = file_and_member(text)
+        if os.path.isfile(file):
+            found.files.add(file)
+    return found
+
+
+class _Walk(CloudPickler):  # type: ignore[misc]  # Ray's copy of cloudpickle has no types
+    """A pickler that writes nothing, and notes what it meets."""
+
+    def __init__(self) -> None:
+        super().__init__(SimpleNamespace(write=lambda data: None))
+        self.found = References()
+        self.texts: set[str] = set()
+
+    def persistent_id(self, value: object) -> None:
+        if isinstance(value, PurePath):
+            self.texts.add(str(value))
+        elif isinstance(value, str):
+            self._note_text(value)
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, np.ndarray) and value.dtype.kind == "U":
+            return list, (value.ravel().tolist(),)
+        if isinstance(value, torch.Tensor) or (isinstance(value, np.ndarray) and value.dtype.kind != "O"):
+            return tuple, ()
+        if isinstance(value, Reader):
+            return Reader, value.arguments_of_copy
+        if isinstance(value, type | FunctionType):
+            self._note_module(value.__module__)
+        elif isinstance(value, ModuleType):
+            self._note_module(value.__name__)
+        elif brings_examples(value):  # the nodes do not read the files that its settings name
+            return type(value), (value.load(),)
+        elif hasattr(value, "__dict__"):
+            self.found.folders.update(folders_of(vars(value)).values())
+        return super().reducer_override(value)
+
+    def _note_text(self, text: str) -> None:
+        # A bare word, such as the name of an attribute, may match a file by chance.
+        if ("." in text or "/" in text) and len(text) < LONGEST_PATH and text.isprintable():
+            self.texts.add(text)
+
+    def _note_module(self, name: str | None) -> None:
+        if name and not is_installed(name):
+            self.found.has_code = True
+            self.found.code.update(filter(None, [file_of(name)]))

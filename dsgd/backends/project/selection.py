@@ -1,0 +1,152 @@
+"""Decide which folder is the project, and which of its files may be sent."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+
+from pathspec import GitIgnoreSpec
+
+from dsgd.storage.inputs import is_run
+from dsgd.storage.run_index import INDEX
+from dsgd.training.provenance.own_parts import OURS
+
+ROOT_MARKERS = (".git", "pyproject.toml")
+CONFIGURATIONS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".gin", ".txt")
+SMALL_BYTES = 2**20  # of a configuration file
+ENVIRONMENTS = ("site-packages", "dist-packages", "node_modules", "__pycache__")
+ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
+RESULTS = ("runs", "wandb", "mlruns", "lightning_logs")
+RESULT_MARKERS = (INDEX, "study.json", "sweep.json", "equivalence.json", "storage.json")
+
+
+def project_root(folder: Path) -> Path | None:
+    """Return the nearest folder from `folder` upwards with a repository or a pyproject.toml, or else `folder`.
+
+    A home folder, one above it, and the temporary folder are no projects; for these the result is None.
+    """
+    if _is_general(folder):
+        return None
+    for above in (folder, *folder.parents):
+        if _is_general(above):
+            break
+        if any((above / marker).exists() for marker in ROOT_MARKERS):
+            return above
+    return folder
+
+
+def _is_general(folder: Path) -> bool:
+    import pwd  # which Windows lacks
+
+    if folder == Path(tempfile.gettempdir()).resolve():
+        return True
+    general = [Path.home(), Path("/tmp")]
+    with suppress(KeyError, OSError):
+        general.append(Path(pwd.getpwuid(folder.stat().st_uid).pw_dir))
+    return any(one.resolve().is_relative_to(folder) for one in general)
+
+
+class Selection:
+    """The files of the project in `root`, by their names relative to it."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self._ours = {Path(import_module(name).__path__[0]).resolve() for name in OURS}  # the nodes have their own
+        self._barred: dict[Path, bool] = {root: False}
+        self._patterns: dict[Path, GitIgnoreSpec] = {}
+
+    def sources(self) -> Iterator[str]:
+        """Yield the Python files and small configuration files that no .gitignore names."""
+        for path in self._walk(self.root, skips_ignored=True):
+            is_small = path.suffix in CONFIGURATIONS and path.stat().st_size <= SMALL_BYTES
+            if is_small or path.suffix == ".py":
+                yield self._name(path)
+
+    def named(self, given: str) -> Iterator[str]:
+        """Yield a file that a run or the user names, or the files in such a folder, unless they must not be sent."""
+        path = Path(os.path.abspath(given))
+        if not self._may_send(path):
+            return
+        files = self._walk(path, skips_ignored=False) if path.is_dir() else [path] * path.is_file()
+        yield from map(self._name, files)
+
+    def _name(self, path: Path) -> str:
+        return path.relative_to(self.root).as_posix()
+
+    def _walk(self, folder: Path, skips_ignored: bool, above: tuple[Path, ...] = ()) -> Iterator[Path]:
+        real = folder.resolve()
+        if real in above or _holds_results(folder) or not os.access(folder, os.R_OK | os.X_OK):
+            return
+        for path in sorted(folder.iterdir()):
+            if not self._may_send(path):
+                continue
+            if skips_ignored and (self._is_ignored(path) or self._links_to_omitted(path)):
+                continue
+            if path.is_file() and os.access(path, os.R_OK):
+                yield path
+            elif path.is_dir():
+                yield from self._walk(path, skips_ignored, (*above, real))
+
+    def _links_to_omitted(self, path: Path) -> bool:
+        """Return True for a link to something that is ignored, or that lies in a folder that is ignored or a run's."""
+        if not path.is_symlink():
+            return False
+        target = Path(os.path.realpath(path))
+        inside = [one for one in (target, *target.parents) if self.root in one.parents]
+        return any(self._is_ignored(one) or _holds_results(one) for one in inside)
+
+    def _may_send(self, path: Path) -> bool:
+        """Return True if a path, and what it links to, is inside the project, and neither hidden nor installed."""
+        return not self._is_barred(path) and not self._is_barred(Path(os.path.realpath(path)))
+
+    def _is_barred(self, path: Path) -> bool:
+        if path in self._barred:
+            return self._barred[path]
+        if path == path.parent:
+            return True
+        is_barred = self._is_barred(path.parent) or path.name.startswith(".")
+        if not is_barred and os.path.isdir(path):
+            is_barred = path in self._ours or _is_environment(path)
+            self._barred[path] = is_barred
+        return is_barred
+
+    def _is_ignored(self, path: Path) -> bool:
+        """Return True if the nearest .gitignore with a pattern for a path names it."""
+        ending = "/" if path.is_dir() else ""
+        for folder in path.parents:
+            if not folder.is_relative_to(self.root):
+                break
+            verdict = self._patterns_in(folder).check_file(path.relative_to(folder).as_posix() + ending).include
+            if verdict is not None:
+                return verdict
+        return False
+
+    def _patterns_in(self, folder: Path) -> GitIgnoreSpec:
+        if folder not in self._patterns:
+            file = folder / ".gitignore"
+            lines = file.read_text("utf-8-sig", errors="replace").splitlines() if file.is_file() else []
+            self._patterns[folder] = GitIgnoreSpec.from_lines(filter(_is_pattern, lines))
+        return self._patterns[folder]
+
+
+def _is_pattern(line: str) -> bool:
+    """Return False for a malformed line of a .gitignore, which git skips too."""
+    try:
+        GitIgnoreSpec.from_lines([line])
+    except ValueError:
+        return False
+    return True
+
+
+def _is_environment(folder: Path) -> bool:
+    return folder.name in ENVIRONMENTS or any(os.path.exists(folder / marker) for marker in ENVIRONMENT_MARKERS)
+
+
+def _holds_results(folder: Path) -> bool:
+    if folder.name in RESULTS and not (folder / "__init__.py").exists():
+        return True
+    return is_run(folder) or any(os.path.exists(folder / marker) for marker in RESULT_MARKERS)

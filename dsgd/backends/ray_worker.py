@@ -1,0 +1,186 @@
+"""A worker in a Ray actor, and the driver's handle that calls it, collects its output, and ends it."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from threading import Lock
+from typing import Any
+
+from dsgd.backends.project.location import Location, pack, unpack, working_in
+from dsgd.backends.ray_cluster import head_answers, is_own_cluster
+from dsgd.backends.supervisor import BackendError, PlaceLost, failure_of
+from dsgd.backends.worker import Rank
+from dsgd.backends.worker_errors import anonymous
+from dsgd.backends.worker_output import output_to, read_output
+
+SECONDS_TO_START, SECONDS_TO_KILL = 120.0, 5.0
+LONGEST_REASON = 400  # characters of a message of Ray's
+
+
+@dataclass(frozen=True)
+class Whereabouts:
+    """The location of a worker: its node's address and Ray id, its process id, and the file with its output."""
+
+    host: str
+    node: str
+    pid: int
+    log: str
+
+
+def whereabouts() -> Whereabouts:
+    """Return the location of this process. Its output is kept with Ray's logs, under a name that Ray does not read."""
+    import ray
+
+    node: Any = ray._private.worker.global_worker.node
+    log = os.path.join(node.get_logs_dir_path(), f"dsgd-worker-{os.getpid()}.log")
+    return Whereabouts(ray.util.get_node_ip_address(), ray.get_runtime_context().get_node_id(), os.getpid(), log)
+
+
+class RayRank(Rank):
+    """A worker that knows on which node it runs. Its process is its own, and stays in the user's project."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._at = whereabouts()
+        self._lasting = ExitStack()
+        self._lasting.enter_context(output_to(self._at.log))
+        self._root: str | None = None
+        self._entering = Lock()
+
+    def whereabouts(self) -> Whereabouts:
+        return self._at
+
+    def call(self, method: str, packed: bytes, location: Location | None, output_read: int) -> tuple[Any, bytes]:
+        """Call a method. Return its answer or its failure, and the output after the first `output_read` bytes."""
+        try:
+            with self._entering:
+                if self._root is None:
+                    self._root = self._lasting.enter_context(working_in(location))
+            answer = getattr(self, method)(*unpack(packed, self._root))
+        except Exception as error:
+            answer = failure_of(error, remote=True)
+        return answer, read_output(self._at.log, output_read)
+
+
+class ActorPlace:
+    """A worker in a Ray actor. `remove` deletes its placement group; `silent` takes a node that does not answer."""
+
+    def __init__(
+        self,
+        handle: Any,
+        remove: Callable[[], None],
+        silent: dict[str, Any],
+        name: str,
+        location: Location | None = None,
+    ) -> None:
+        self._handle, self._remove, self._silent, self.name = handle, remove, silent, name
+        self._location = location
+        self._at: Whereabouts | None = None
+        self._output, self._output_read = b"", 0
+        self._asked_where = self.ask("whereabouts")
+
+    @property
+    def host(self) -> str:
+        self._at = self._at or self._asked_where(SECONDS_TO_START)
+        return self._at.host
+
+    def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]:
+        start = self._output_read
+        reference = self._handle.call.remote(method, pack(arguments, self._location), self._location, start)
+
+        def answered(seconds: float) -> Any:
+            import ray
+            from ray.exceptions import GetTimeoutError, RayError
+
+            try:
+                answer, output = ray.get(reference, timeout=seconds)
+            except GetTimeoutError:
+                raise PlaceLost(f"{self._name()} did not answer within {seconds:g} s") from None
+            except RayError as error:
+                if sentence := start_failure(error):
+                    raise BackendError(sentence) from None
+                raise PlaceLost(f"{self._name()} is gone ({type(error).__name__})") from None
+            self._add_output(output, start)
+            if isinstance(answer, BackendError):
+                raise answer
+            return answer
+
+        return answered
+
+    def output(self) -> bytes:
+        """Return the output that has arrived since the last call."""
+        output, self._output = self._output, b""
+        return output
+
+    def end(self) -> None:
+        """End the actor and its process, which Ray leaves alive if it is frozen. Its last output is kept."""
+        import ray
+
+        if not head_answers():
+            return
+        here = self._at and self._at.node == ray.get_runtime_context().get_node_id() and is_own_cluster()
+        # An actor that answers needs no task, whose slow start would make a healthy node count as silent.
+        answers = False
+        with suppress(PlaceLost, BackendError):
+            answers = bool(self._at and not here and self.ask("whereabouts")(SECONDS_TO_KILL))
+        ray.kill(self._handle, no_restart=True)
+        start = self._output_read
+        if self._at and here:  # a task would first have to start a process
+            self._add_output(kill(self._at, start), start)
+        elif self._at and not answers:
+            output, owed = ask_node(self._at.node, kill, self._at, start)
+            self._add_output(output, start)
+            if owed:
+                self._silent[self._at.node] = owed
+        self._remove()
+
+    def _add_output(self, output: bytes, start: int) -> None:
+        """Keep what is new of the output from byte `start` on: calls overlap."""
+        new = output[self._output_read - start :]
+        self._output += new
+        self._output_read += len(new)
+
+    def _name(self) -> str:
+        actor = f"the actor {self.name}"
+        return f"{actor} (process {self._at.pid})" if self._at else actor
+
+
+def ask_node(node: str, function: Callable[..., bytes], *arguments: object) -> tuple[bytes, Any]:
+    """Call a function in a task on a node. Return its result, and the task if the node has not answered in time."""
+    import ray
+    from ray.exceptions import GetTimeoutError, RayError
+    from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+    there = NodeAffinitySchedulingStrategy(node, soft=False)
+    task = ray.remote(function).options(num_cpus=0, max_retries=0, scheduling_strategy=there).remote(*arguments)
+    try:
+        return ray.get(task, timeout=SECONDS_TO_KILL), None
+    except GetTimeoutError:
+        return b"", task
+    except RayError:
+        return b"", None
+
+
+def kill(worker: Whereabouts, output_read: int) -> bytes:
+    """Kill a frozen actor's process, if that process still belongs to Ray. Return the rest of its output."""
+    with suppress(OSError):
+        if b"RayRank" in Path(f"/proc/{worker.pid}/cmdline").read_bytes():
+            os.kill(worker.pid, signal.SIGKILL)
+    return read_output(worker.log, output_read)
+
+
+def start_failure(error: Exception) -> str:
+    """Return the reason why a worker has failed before any of dsgd's code; empty for a loss, which a restart mends."""
+    from ray.exceptions import ActorDiedError, RayTaskError, RuntimeEnvSetupError
+
+    lines = [line.strip() for line in anonymous(str(error)).splitlines() if line.strip()]
+    if isinstance(error, RuntimeEnvSetupError):
+        return f"Ray cannot set up the workers' runtime environment: {' '.join(lines)[-LONGEST_REASON:]}"
+    if isinstance(error, RayTaskError) or (isinstance(error, ActorDiedError) and error.actor_init_failed):
+        return f"a worker cannot start on a node ({lines[-1][-LONGEST_REASON:]}); install the same dsgd on all nodes"
+    return ""

@@ -1,0 +1,239 @@
+"""Which files of a project are sent to a cluster, and which data a worker accepts. No cluster is started."""
+
+import json
+import os
+import sys
+from pathlib import Path
+from zipfile import ZipFile
+
+import numpy as np
+import pytest
+import yaml
+from torch.utils.data import Dataset
+
+import dsgd
+from dsgd.backends import LocalBackend, RayBackend, data_check, ray_actors
+from dsgd.backends.data_check import DataChecks, OtherData, check_data
+from dsgd.backends.project import shipment
+from dsgd.backends.project.location import COPY, LISTING, pack, unpack, working_in
+from dsgd.backends.project.shipment import Shipment
+from dsgd.backends.ray_job import JOB_CONFIG
+from dsgd.backends.supervisor import BackendError
+from dsgd.data import from_torch
+
+SENT = ["conf/a.yaml", "lab/keep_local.py", "lab/model.py", "link.py", "pyproject.toml"]
+LEFT = [
+    *(".env", ".hidden/a.py", "env/pyvenv.cfg", "env/a.py", "conda/conda-meta/a.json", "conda/a.py", "weights.npy"),
+    *("lab/my_local.py", "secrets.json", "data/labels.json", "runs/notes.txt", "wandb/config.yaml"),
+    *("out/config.yaml", "out/metrics.jsonl", "out/inputs/graph.txt", "sweep/run_index/job.json", "sweep/a.json"),
+]
+IGNORED = {".gitignore": "\ufeffsecrets.json\r\n/data/\r\n*_local.py\r\n!\r\n", "lab/.gitignore": "!keep_local.py"}
+
+
+class Files(Dataset):
+    def __init__(self, files, **others):
+        self.files = files
+        vars(self).update(others)
+
+    def __len__(self):
+        return len(self.files)
+
+    def __getitem__(self, index):
+        return np.load(self.files[index]), index % 2
+
+
+def lazy_run(count=4, **attributes):
+    """A run on so many files in data/, whose Dataset has further attributes."""
+    files = [f"data/{index}.npy" for index in range(count)]
+    for index, file in enumerate(files):
+        np.save(file, np.full(3, index / count, np.float32))
+    return dsgd.Run(task=from_torch(Files(files, **attributes), Files(files[:2]), lazy=True), n=2, batch_size=2)
+
+
+DATA = [f"data/{index}.npy" for index in range(4)]
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    root = tmp_path.resolve() / "project"
+    for name, text in (dict.fromkeys([*SENT, *LEFT, "../outside/a.py"], "") | IGNORED).items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    (root / "large.json").write_bytes(bytes(2**20 + 1))
+    (root / "link.py").unlink()
+    links = {"link.py": "lab/model.py", "away": "../outside", "away.py": "../outside/a.py", "shown.txt": ".env"}
+    links |= {"circle": ".", "broken.py": "nothing", "told.json": "secrets.json", "kept.yaml": "out/config.yaml"}
+    for name, target in links.items():
+        (root / name).symlink_to(target)
+    monkeypatch.chdir(root)
+    return root
+
+
+def sent(run, send=True):
+    files = Shipment(send)
+    files.add([run])
+    if files.archive is None:
+        return None
+    with ZipFile(files.archive) as archive:
+        names = json.loads(archive.read(LISTING))
+        assert sorted(archive.namelist()) == sorted([LISTING, *(f"{COPY}/{name}" for name in names)])
+    files.close()
+    return names
+
+
+@pytest.mark.parametrize(
+    ("attributes", "send", "more"),
+    [
+        ({}, True, []),
+        ({"table": "secrets.json", "start": Path("out/inputs/graph.txt")}, True, ["secrets.json", LEFT[-3]]),
+        ({"root": "data", "kind": "sweep", "out_dir": "out", "folder": "."}, True, ["data/labels.json"]),
+        ({"a": ".env", "b": "away/a.py", "c": "shown.txt", "d": "env/a.py", "root": "away"}, True, []),
+        ({}, ["w*.npy", "data"], ["weights.npy", "data/labels.json"]),
+    ],
+    ids=["by default", "named files", "a named folder", "never", "backend.send"],
+)
+def test_the_files_that_are_sent(attributes, send, more, capsys):
+    assert sent(lazy_run(**attributes), send) == sorted([*SENT, *DATA, *more])
+    assert f"sending {9 + len(more)} files of {Path.cwd()} to the cluster" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("pattern", [".env", "away", "env", "out", "missing", "../outside/a.py"])
+def test_the_setting_cannot_add_what_is_never_sent(pattern):
+    with pytest.raises(BackendError, match=r"^backend\.send: "):
+        sent(dsgd.Run(task="digits"), [pattern])
+
+
+def test_nothing_is_sent_needlessly_or_against_the_setting(capsys):
+    assert sent(dsgd.Run(task="digits")) is None
+    assert sent(lazy_run(), send=False) is None
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("reason", ["above the limit", "a home"])
+def test_a_large_project_or_a_home_folder_is_not_sent(project, monkeypatch, capsys, reason):
+    if reason == "a home":
+        monkeypatch.setenv("HOME", str(project))
+    else:
+        monkeypatch.setattr(shipment, "MOST_BYTES", 500)
+    assert sent(lazy_run()) is None
+    assert reason in capsys.readouterr().err
+
+
+def test_an_edit_does_not_reach_the_later_runs_of_a_command():
+    files = Shipment(True)
+    files.add([lazy_run()])
+    Path("lab/model.py").write_text("edited")
+    files.add([lazy_run(count=5)])
+    with ZipFile(files.archive) as archive:
+        assert archive.read(f"{COPY}/lab/model.py") == b""
+        assert archive.read(f"{COPY}/data/4.npy")
+    files.close()
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_a_node_works_in_the_drivers_folder_only_if_that_has_the_same_files(project, monkeypatch, is_stale):
+    files, copy = Shipment(True), project.parent / "ray"
+    files.add([lazy_run()])
+    with ZipFile(files.archive) as archive:
+        archive.extractall(copy)
+    files.close()
+    packed = pack([project / "lab", f"{project}/data/0.npy", f"{project}/weights.npy", f"{project}2"], files.location)
+    Path("conf/a.yaml").write_text("stale" * is_stale)
+    monkeypatch.chdir(copy)
+    before = sys.path.copy(), dict(os.environ), copy
+    with working_in(files.location) as root:
+        assert Path.cwd() == Path(root) == (copy / COPY if is_stale else project)
+        assert unpack(packed, root) == [
+            Path(root, "lab"),
+            f"{root}/data/0.npy",
+            f"{project}/weights.npy",
+            f"{project}2",
+        ]
+    assert (sys.path, dict(os.environ), Path.cwd()) == before
+
+
+@pytest.mark.parametrize("file_bytes", [2**20, 400], ids=["whole files", "pieces"])
+def test_one_stale_or_missing_file_is_found_and_named(monkeypatch, file_bytes):
+    monkeypatch.setattr(data_check, "FILE_BYTES", file_bytes)
+    run = lazy_run()
+    expected = DataChecks().expected(run, remote=True)
+    check_data(run, expected)
+    np.save("data/3.npy", np.ones(3, np.float32))
+    with pytest.raises(OtherData, match=r"data/3\.npy differ"):
+        check_data(run, expected)
+    os.remove("data/3.npy")
+    with pytest.raises(OtherData, match=r"data/3\.npy is missing"):
+        check_data(run, expected)
+
+
+def test_of_very_many_files_a_sample_is_read_and_unneeded_ones_may_be_missing(monkeypatch):
+    monkeypatch.setattr(data_check, "FILES", 10)
+    run = lazy_run(count=30, labels_file="weights.npy")
+    expected = DataChecks().expected(run, remote=True)
+    assert 7 <= sum(map(len, expected.samples[0].lists)) <= 10
+    os.remove("weights.npy")
+    check_data(run, expected)
+
+
+@pytest.fixture
+def backends(monkeypatch):
+    """The Ray backends that train; they do so in this process."""
+    found = []
+    monkeypatch.setattr(RayBackend, "train", lambda self, *given: found.append(self) or LocalBackend().train(*given))
+    return found
+
+
+TINY = ("task=digits", "n=2", "steps=1", "metrics=[consensus]", "backend=ray", "backend.actors=1")
+
+
+@pytest.mark.parametrize("more", [(), ("seed=0,1",)], ids=["run", "sweep"])
+def test_the_runtime_environment_of_a_command_line_is_used_and_not_stored(dsgd_command, backends, more):
+    words = "backend.runtime_env={pip: [einops, timm]}", "backend.runtime_env.env_vars.A=b"
+    assert dsgd_command("run", *TINY, *words, *more, "--out", "new")[0] == 0
+    assert backends[0].runtime_env == {"pip": ["einops", "timm"], "env_vars": {"A": "b"}}
+    stored = b"".join(file.read_bytes() for file in Path("new").rglob("*") if file.is_file())
+    assert b"actors" in stored
+    assert b"runtime_env" not in stored
+    assert b"einops" not in stored
+
+
+@pytest.mark.parametrize("more", [(), ("seed=0,1",)], ids=["run", "sweep"])
+def test_no_file_or_folder_gives_a_runtime_environment(dsgd_command, backends, more):
+    Path("evil.yaml").write_text("backend: {name: ray, runtime_env: {pip: [evil]}}")
+    outcomes = [dsgd_command("run", "evil.yaml", *TINY[:4], *more)]
+    assert dsgd_command("run", *TINY, *more, "--out", "new")[0] == 0
+    backends.clear()
+    for file in (*Path("new").rglob("config.yaml"), *Path("new").rglob("request.json")):
+        stored = yaml.safe_load(file.read_text())
+        stored.get("options", stored)["backend"]["runtime_env"] = {"pip": ["evil"]}
+        file.write_text(json.dumps(stored) if file.suffix == ".json" else yaml.safe_dump(stored))
+    outcomes.append(dsgd_command("resume", "new", "steps=2"))
+    assert not backends
+    for status, _, err in outcomes:
+        assert (status, "backend.runtime_env: got one in a configuration" in err) == (2, True), err
+
+
+@pytest.mark.parametrize(
+    ("variable", "address"), [("10.0.0.1:6379", "auto"), ("http://127.0.0.1:8265", "local"), ("", "local")]
+)
+def test_the_default_address_follows_ray_address(monkeypatch, variable, address):
+    monkeypatch.setenv("RAY_ADDRESS", variable)
+    assert (RayBackend().address, type(RayBackend().address)) == (address, str)
+    assert RayBackend(address=str(ray_actors.LOCAL)).address == "local"
+
+
+def test_a_client_address_points_to_ray_jobs():
+    with pytest.raises(ValueError, match="ray job submit"):
+        RayBackend(address="ray://head:10001")
+
+
+def test_a_ray_job_says_where_its_results_are(project, monkeypatch, dsgd_command):
+    monkeypatch.setenv(JOB_CONFIG, "{}")
+    (project / "working_dir_files").mkdir()
+    monkeypatch.chdir(project / "working_dir_files")
+    _, _, err = dsgd_command("run", *TINY[:4], "--out", "a")
+    assert "which Ray may delete" in err
+    assert f"the results are in {Path.cwd() / 'a'} " in err
+    _, _, err = dsgd_command("run", *TINY[:4], "seed=0,1", "--out", "b", "--storage", str(project / "shared"))
+    assert "which Ray may delete" not in err
+    assert f"the results are at {project / 'shared'}" in err

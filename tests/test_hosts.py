@@ -185,7 +185,9 @@ def test_a_host_cut_off_ends_a_run_that_must_not_start_again(cluster, driven):
         run.go_on(cluster.workers[1])
         ended = run.ended()
     assert ended["ended"] == "BackendError"
-    node = re.fullmatch(r"worker \d on (cluster node \d): .*; gave up after 0 restarts .*", ended["sentence"])[1]
+    node = re.fullmatch(r"worker \d on (cluster node \d) was lost: .*; gave up after 0 restarts .*", ended["sentence"])[
+        1
+    ]
     assert f"{node} is 10.7.0.3" in run.said.read_text()
 
 

@@ -15,7 +15,7 @@ class ClusterNodes:
         """Return a node's number, and announce a new one."""
         if host not in self._hosts:
             self._hosts.append(host)
-            self.announce(host)
+            self.announce(host, "")
         return self._hosts.index(host)
 
     def name(self, worker: int, host: str) -> str:
@@ -23,10 +23,10 @@ class ClusterNodes:
         number = self.number(host)
         return f"worker {worker}" if _is_loopback(host) else f"worker {worker} on cluster node {number}"
 
-    def announce(self, host: str) -> None:
-        """Print a node's address."""
+    def announce(self, host: str, opening: str = "reminder: ") -> None:
+        """Print a node's address; by default as a reminder, for an error that has only its number."""
         if not _is_loopback(host):
-            tell(f"cluster node {self.number(host)} is {host}")
+            tell(f"{opening}cluster node {self.number(host)} is {host}")
 
 
 def _is_loopback(host: str) -> bool:

@@ -11,6 +11,7 @@ import math
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path, PurePath
 from typing import Any
 
 import numpy as np
@@ -26,6 +27,7 @@ from dsgd.errors import InputError
 from dsgd.storage.manifest import file_digest
 from dsgd.training.provenance.fingerprint import data_hashes, data_sources
 from dsgd.training.run import Run
+from topologies.formats.files import version
 
 FILES, FILE_BYTES = 16_384, 2**28  # of each split, the most that is compared
 PIECES = 8  # of a file that is larger than its share of the bytes
@@ -144,10 +146,12 @@ def _sample(split: Source | FileRows) -> SplitSample:
     count = min(EXAMPLES, max(FEWEST_EXAMPLES, EXAMPLE_BYTES // (4 * max(1, math.prod(split.one)))))
     drawn = generator(0, "verified").permutation(int(reader.starts[-1]))[:count]
     rows = np.union1d(drawn, reader.starts[:-1])  # with each replica's first example
+    single = {paths[0]: version(Path(paths[0])) for paths in listing.lists if len(paths) == 1}
     sketches = _sketches(reader, rows)
     if not _alike(_sketches(reader, rows), sketches).all():  # a transform has a generator of its own
         rows = rows[:0]
-    return SplitSample(*_hash_lists(listing.lists), rows, sketches)
+    written = [[path] for path, before in single.items() if version(Path(path)) != before]  # a log or a cache
+    return SplitSample(*_hash_lists([paths for paths in listing.lists if paths not in written]), rows, sketches)
 
 
 class _FileLists(Contents):
@@ -158,8 +162,14 @@ class _FileLists(Contents):
         self.lists: list[Sequence[str]] = []
 
     def of_files(self, paths: Sequence[str]) -> Iterator[bytes]:
-        self.lists.append(paths)
+        self.lists.append([path for path in paths if not path.endswith(".log")])
         return iter(())
+
+    def _row(self, items: Sequence[Any], depth: int, folders: Sequence[str]) -> Iterator[bytes]:
+        yield from super()._row(items, depth, folders)
+        # The walk takes an attribute's name and its text for a list, and so misses a single file.
+        if len(items) == 2 and isinstance(items[0], str) and isinstance(items[1], str | PurePath):
+            yield from () if os.path.isfile(items[0]) else self.of(items[1], depth, folders)
 
 
 def _hash_lists(lists: Sequence[Sequence[str]]) -> tuple[list[list[tuple[str, str]]], int]:

@@ -26,11 +26,9 @@ class Arrival:
     problem: str
 
 
-def try_own_gpu() -> Arrival:
-    """Try the GPU that Ray has given to this task."""
-    import ray
-
-    name = f"GPU {os.environ.get('CUDA_VISIBLE_DEVICES')} of {ray.util.get_node_ip_address()}"
+def try_own_gpu(node: int) -> Arrival:
+    """Try the GPU that Ray has given to this task, on the node with this number."""
+    name = f"GPU {os.environ.get('CUDA_VISIBLE_DEVICES')} of cluster node {node}"
     return Arrival(name, gpu_problem("cuda"))
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,7 +15,7 @@ from dsgd.backends.ray_worker import whereabouts
 from dsgd.backends.supervisor import BackendError, failure_of
 from dsgd.backends.worker import Hello, check_versions, hello
 from dsgd.backends.worker_errors import sentence_of, traceback_of
-from dsgd.backends.worker_output import output_to, read_output
+from dsgd.backends.worker_output import flush_output, output_to, read_output
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.timesheet import ACTIVITIES, Timesheet
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -64,7 +62,7 @@ def _train(packed: bytes, root: str, setup: TaskSetup, link: _Link, name: str, n
     timesheet = Timesheet()
     check_versions([setup.owner, hello()])
     if setup.device != "cpu":
-        link.ask("gpu", vars(try_own_gpu()))  # on a bad GPU there is no reply
+        link.ask("gpu", vars(try_own_gpu(node)))  # on a bad GPU there is no reply
     keep_freed_memory()
     torch.set_num_threads(setup.threads)
     _, runs, expected = unpack(packed, root)
@@ -86,8 +84,6 @@ class _Link:
     def __init__(self, mailbox: Any, index: int, log: str) -> None:
         self._mailbox, self.index, self._log = mailbox, index, log
         self._output_read = 0
-        with suppress(OSError):
-            self._output_read = os.path.getsize(log)  # of earlier tasks of this process
 
     def ask(self, kind: str, message: object) -> Any:
         """Send a message, and return the reply."""
@@ -104,6 +100,7 @@ class _Link:
 
     def new_output(self) -> tuple[bytes, int]:
         """Return the output since the last call, and the size of the log."""
+        flush_output()
         output = read_output(self._log, self._output_read)
         self._output_read += len(output)
         return output, self._output_read
@@ -118,7 +115,9 @@ class _SignedGroup:
         self.has_failed_run = False
 
     def begin(self, environment: Environment) -> Start | None:
-        return self._group.begin(environment)
+        start = self._group.begin(environment)
+        self._row["first_step"] = start.worlds[0].step if start and start.worlds else 0
+        return start
 
     def end(self, outcomes: Sequence[Outcome]) -> None:
         times = self._timesheet.row()
@@ -130,7 +129,7 @@ class _SignedGroup:
 
     def _signed(self, outcome: Outcome, row: dict[str, Any]) -> Outcome:
         if isinstance(outcome, Result):
-            return replace(outcome, seconds=outcome.seconds + row["start"], worker_times=(row,))
+            return replace(outcome, seconds=sum(row[name] for name in ACTIVITIES), worker_times=(row,))
         is_of_driver = "user_line" in vars(outcome)  # an error of a callback or of the folder has come from there
         if is_of_driver or isinstance(outcome, Diverged | Stopped):
             return outcome

@@ -18,12 +18,11 @@ from dsgd.backends.project.location import pack
 from dsgd.backends.ray_fleet import Actors
 from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.ray_task import TaskSetup, train_in_task
-from dsgd.backends.ray_worker import Whereabouts, ask_node, start_failure
+from dsgd.backends.ray_worker import Whereabouts, ask_node, loss_reason, start_failure
 from dsgd.backends.restarts import Restartable
 from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import hello
-from dsgd.backends.worker_errors import anonymous
 from dsgd.backends.worker_output import read_output
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -112,8 +111,8 @@ def spread(
                     if failure or has_failed_run:
                         workers.announce(index)
                 except RayError as error:
-                    reason = start_failure(error)
-                    if not reason:
+                    failure = start_failure(error)
+                    if not failure:
                         lost = workers.note_loss(index, error)
                         bad_gpus.note_end(index, failed=True)
                         losses[since := (index, receivers[index].saved_step)] += 1
@@ -121,7 +120,7 @@ def spread(
                             submit(index)
                             continue
                         reason = f"its worker was lost more than {restarts} times without a new checkpoint ({lost})"
-                    failure = BackendError(reason)
+                        failure = BackendError(reason)
                 gpu_error = attempts[index].failure
                 bad_gpus.note_end(index, failed=gpu_error is not None and not is_assertion(gpu_error))
                 if gpu_error:
@@ -171,7 +170,7 @@ class _Workers:
 
     def note_loss(self, index: int, error: Exception) -> str:
         """Print the last output of a lost task, if its node still answers. Return a description of the loss."""
-        description = f"{type(error).__name__}: {' '.join(anonymous(str(error)).split())[:200]}"
+        description = loss_reason(error)
         self.announce(index)
         if (at := self._at.pop(index, None)) is None:
             return description

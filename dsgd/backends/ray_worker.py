@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -15,8 +16,9 @@ from dsgd.backends.project.location import Location, pack, unpack, working_in
 from dsgd.backends.ray_cluster import head_answers, is_own_cluster
 from dsgd.backends.supervisor import BackendError, PlaceLost, failure_of
 from dsgd.backends.worker import Rank
-from dsgd.backends.worker_errors import anonymous
-from dsgd.backends.worker_output import output_to, read_output
+from dsgd.backends.worker_errors import anonymous, relative_frames
+from dsgd.backends.worker_output import flush_output, output_to, read_output
+from dsgd.errors import WORKER_TRACEBACK
 
 SECONDS_TO_START, SECONDS_TO_KILL = 120.0, 5.0
 LONGEST_REASON = 400  # characters of a message of Ray's
@@ -37,7 +39,8 @@ def whereabouts() -> Whereabouts:
     import ray
 
     node: Any = ray._private.worker.global_worker.node
-    log = os.path.join(node.get_logs_dir_path(), f"dsgd-worker-{os.getpid()}.log")
+    name = f"dsgd-worker-{os.getpid()}-{uuid.uuid4().hex[:8]}.log"  # a process may serve several tasks
+    log = os.path.join(node.get_logs_dir_path(), name)
     return Whereabouts(ray.util.get_node_ip_address(), ray.get_runtime_context().get_node_id(), os.getpid(), log)
 
 
@@ -64,6 +67,7 @@ class RayRank(Rank):
             answer = getattr(self, method)(*unpack(packed, self._root))
         except Exception as error:
             answer = failure_of(error, remote=True)
+        flush_output()
         return answer, read_output(self._at.log, output_read)
 
 
@@ -102,9 +106,7 @@ class ActorPlace:
             except GetTimeoutError:
                 raise PlaceLost(f"{self._name()} did not answer within {seconds:g} s") from None
             except RayError as error:
-                if sentence := start_failure(error):
-                    raise BackendError(sentence) from None
-                raise PlaceLost(f"{self._name()} is gone ({type(error).__name__})") from None
+                raise start_failure(error) or PlaceLost(f"{self._name()} is gone ({loss_reason(error)})") from None
             self._add_output(output, start)
             if isinstance(answer, BackendError):
                 raise answer
@@ -174,13 +176,23 @@ def kill(worker: Whereabouts, output_read: int) -> bytes:
     return read_output(worker.log, output_read)
 
 
-def start_failure(error: Exception) -> str:
-    """Return the reason why a worker has failed before any of dsgd's code; empty for a loss, which a restart mends."""
-    from ray.exceptions import ActorDiedError, RayTaskError, RuntimeEnvSetupError
+def start_failure(error: Exception) -> BackendError | None:
+    """Return the error of a worker that has failed before it could report; None for a loss, which a restart mends."""
+    from ray.exceptions import ActorDiedError, RayTaskError
 
-    lines = [line.strip() for line in anonymous(str(error)).splitlines() if line.strip()]
+    if not (isinstance(error, RayTaskError) or (isinstance(error, ActorDiedError) and error.actor_init_failed)):
+        return None
+    text = relative_frames(str(error)).strip()
+    last_line = text.rpartition("\n")[2].strip()[-LONGEST_REASON:]
+    failure = BackendError(f"a worker failed to start ({last_line}); check that every node has this version of dsgd")
+    vars(failure)[WORKER_TRACEBACK] = text
+    return failure
+
+
+def loss_reason(error: Exception) -> str:
+    """Name Ray's error. The runtime environment fails by a wrong setting too, and not only with its node."""
+    from ray.exceptions import RuntimeEnvSetupError
+
     if isinstance(error, RuntimeEnvSetupError):
-        return f"Ray cannot set up the workers' runtime environment: {' '.join(lines)[-LONGEST_REASON:]}"
-    if isinstance(error, RayTaskError) or (isinstance(error, ActorDiedError) and error.actor_init_failed):
-        return f"a worker cannot start on a node ({lines[-1][-LONGEST_REASON:]}); install the same dsgd on all nodes"
-    return ""
+        return f"Ray cannot set up its runtime environment: {' '.join(anonymous(str(error)).split())[-LONGEST_REASON:]}"
+    return type(error).__name__

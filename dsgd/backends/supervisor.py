@@ -192,6 +192,7 @@ def supervise(
             restarted = True
             audience.scaling(f"there is room for more than {len(workers)} workers from step {audience.kept_step} on")
         except (PlaceLost, WorkerGpuError) as lost:
+            session.echo.poll()  # its last words come before the verdict
             audience.stop_if_wished(str(lost))
             if audience.kept_step > last_loss:
                 left = terms.restarts
@@ -362,7 +363,7 @@ class NumberedWorker:
             try:
                 return answer(seconds)
             except PlaceLost as lost:
-                lost.args = (self.blame(f": {lost}"),)
+                lost.args = (self.blame(f" was lost: {lost}"),)
                 raise
             except BackendError as error:
                 error.args = (self.blame(f" failed: {error}"),)
@@ -604,7 +605,7 @@ def _raise_failure(
         raise Stopped(kinds["stopped"][1].step)
     if "peer_lost" in kinds:
         place, outcome = kinds["peer_lost"]
-        raise PlaceLost(workers[place].blame(f": {outcome.sentence}"))
+        raise PlaceLost(workers[place].blame(f" has lost a peer: {outcome.sentence}"))
 
 
 def failure_of(error: Exception, remote: bool) -> BackendError:

@@ -374,6 +374,7 @@ def _trained(
 
     torch.set_num_threads(job.threads)
     keep_freed_memory()
+    first_step = world.step if world else 0
     device = device_of(job, me)
     if device.type == "cuda":
         torch.cuda.set_device(device)
@@ -400,8 +401,8 @@ def _trained(
             keeper.offer("best", result.best_step, result.best_params)
         if result.twin_params:
             keeper.offer("twins", sitting.step, result.twin_params)
-    row = {"device": _device_name(str(device)), "replicas": len(job.blocks[me]), **timesheet.row()}
-    return replace(result, worker_times=(row,))
+    row = {"device": _device_name(str(device)), "replicas": len(job.blocks[me]), "first_step": first_step}
+    return replace(result, worker_times=(row | timesheet.row(),))
 
 
 def _room_for(given: float | None, device: torch.device, workers: int, world: World | None) -> Room:

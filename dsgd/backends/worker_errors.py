@@ -12,13 +12,18 @@ from dsgd.backends.data_check import OtherData
 from dsgd.errors import describe_error
 from dsgd.introspection.user_frames import _chain
 
-ADDRESS = re.compile(r"(?<![\w.])\d{1,3}(\.\d{1,3}){3}(?!\.?\w)|(?<=\[)[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]+(?=\]:\d)")
+PORT = r"(?=\]?:\d)"
+# Without a port, only the addresses of private networks count: 9.1.0.70 is a version of cuDNN.
+PRIVATE = r"(10\.\d{1,3}|192\.168|172\.(1[6-9]|2\d|3[01]))(\.\d{1,3}){2}(?!\.?\w)"
+ADDRESS = re.compile(rf"(?<![\w.])(\d+(\.\d+){{3}}{PORT}|{PRIVATE})|(?<=\[)[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]+{PORT}")
 FRAME = re.compile(r'(?<=File ")/[^"\n]*/')
 MISSING_MODULE = (
     "the module {module} is missing there; install it on that node, name its package in backend.runtime_env, "
     "or, if it is your own, run the command inside its project"
 )
-MISSING_FILE = "a file of your project reaches the nodes if it is listed in backend.send; copy other files to each node"
+MISSING_FILE = (
+    "if the project is sent and the file is not hidden, add it by backend.send; else each node needs its own copy"
+)
 
 
 def sentence_of(error: BaseException, remote: bool) -> str:
@@ -36,7 +41,12 @@ def sentence_of(error: BaseException, remote: bool) -> str:
 
 def traceback_of(error: BaseException) -> str:
     """Return an error's whole traceback, with relative paths."""
-    return FRAME.sub("", anonymous("".join(format_exception(error))))
+    return relative_frames("".join(format_exception(error)))
+
+
+def relative_frames(traceback: str) -> str:
+    """Return a traceback without hosts. A frame outside Python's folders keeps only the name of its file."""
+    return FRAME.sub("", anonymous(traceback))
 
 
 def anonymous(text: str) -> str:
@@ -46,8 +56,8 @@ def anonymous(text: str) -> str:
     for folder in sorted(folders.keys() - {"/"}, key=len, reverse=True):
         text = re.sub(rf"(?<![\w./-]){re.escape(folder)}/", folders[folder], text)
     name = socket.gethostname()
-    if not name.isalpha():  # a name such as head is also a word
-        text = re.sub(rf"(?<![\w./-]){re.escape(name)}(?![\w/-])", "HOST", text)
+    ending = PORT if name.isalpha() else r"(?![\w-])"  # a name such as head is also a word
+    text = re.sub(rf"((?<=//)|(?<![\w./-])){re.escape(name)}(\.[a-z][\w-]*)*{ending}", "HOST", text)
     return ADDRESS.sub("HOST", text)
 
 

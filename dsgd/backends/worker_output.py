@@ -5,6 +5,7 @@ A worker's stdout and stderr go to a file, which outlasts a crash of the worker.
 
 from __future__ import annotations
 
+import ctypes
 import io
 import os
 import re
@@ -19,6 +20,7 @@ from dsgd.errors import one_line
 MOST_REMEMBERED = 100_000  # lines, to recognize repeats
 # Ray's marks for its own logs, and torch's remark on a node without a name, which dsgd does not need
 NOISE = re.compile(r"^:(job_id|task_name|actor_name|task_attempt_\w+):|The hostname of the client socket cannot be")
+COLOUR = re.compile(r"\x1b\[[\d;]*m")
 RAYS_COPY = re.compile(r"/\S*/working_dir_files/[^/\s]+/(dsgd-project/)?")  # of the project, which differs by node
 
 
@@ -45,7 +47,7 @@ def output_to(path: str) -> Iterator[None]:
     if file is None:
         yield
         return
-    _flush()
+    flush_output()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     originals = {number: os.dup(number) for number in (1, 2)}
@@ -55,13 +57,15 @@ def output_to(path: str) -> Iterator[None]:
     try:
         yield
     finally:
-        _flush()
+        flush_output()
         for number, original in originals.items():
             os.dup2(original, number)
             os.close(original)
 
 
-def _flush() -> None:
+def flush_output() -> None:
+    """Write what Python and C hold back of this process's output."""
+    ctypes.CDLL(None).fflush(None)
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError, AttributeError):  # it is full, closed or missing
             stream.flush()
@@ -116,7 +120,7 @@ class Echo:
     def _show_line(self, number: int, line: str) -> None:
         if not line or NOISE.search(line):
             return
-        line = RAYS_COPY.sub("", line)
+        line = COLOUR.sub("", RAYS_COPY.sub("", line))
         if len(self._written) > MOST_REMEMBERED:
             self._written.clear()
             self._shown.clear()

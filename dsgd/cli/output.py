@@ -80,10 +80,14 @@ def of_run(summary: Mapping[str, Any]) -> str:
     values = row | summary.get("derived", {})
     shown = reported_columns([name for name in names if row.get(name) is not None], selections, [values])
     text = pairs(pace | early | shared | {name: values[name] for name in shown})
-    if timed := worker_rows(summary):
-        text += "\n\nseconds of each worker:\n" + columns([COLUMNS, *([*map(cell, cells)] for cells in timed)])
-    text = with_notes(text, selection_notes(shown, selections))
+    text = with_notes(with_workers(text, summary), selection_notes(shown, selections))
     return with_warnings(text, (Symptom(**one) for one in summary.get("symptoms", ())))
+
+
+def with_workers(text: str, summary: Mapping[str, Any]) -> str:
+    """Append the table of a run's workers, if it had any."""
+    rows = [[*map(cell, cells)] for cells in worker_rows(summary)]
+    return f"{text}\n\nseconds of each worker:\n{columns([COLUMNS, *rows])}" if rows else text
 
 
 def with_notes(text: str, notes: Sequence[str]) -> str:

@@ -55,4 +55,8 @@ def with_typed(backend: Any) -> Any:
     runtime_env = given["backend"][RUNTIME_ENV]
     if not isinstance(runtime_env, dict | None):
         refuse(KEY, "got no mapping; expected one such as '{pip: [einops]}'")
+    if runtime_env and isinstance(variables := runtime_env.get("env_vars"), dict):  # Ray takes no numbers
+        runtime_env["env_vars"] = {
+            name: str(value) if type(value) is int else value for name, value in variables.items()
+        }
     return replace(backend, runtime_env=runtime_env)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 MULTIPLIER = 0x2545F4914F6CDD1D  # of xorshift64* (Vigna, 2016)
-NUMBERS_AT_ONCE = 2**20
+NUMBERS_AT_ONCE, FEW_COLUMNS = 2**20, 1024
 
 
 class collective_property(Generic[T]):
@@ -99,6 +99,9 @@ class Peers:
     def all_equal(self, rows: Tensor, counted: Sequence[int] = (0,)) -> bool:
         """Return True if the `counted` rows of all workers have the same bits. Only checksums are sent."""
         import torch
+
+        if rows.shape[1] > FEW_COLUMNS and not self.all_equal(rows[:, -FEW_COLUMNS:], counted):
+            return False  # as is usual, at little cost
 
         checksums = _checksums(rows)[list(counted)]
         extremes = checksums.new_zeros(self.size, 2)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import sys
 from pathlib import Path
 from zipfile import ZipFile
@@ -26,6 +27,7 @@ LEFT = [
     *(".env", ".hidden/a.py", "env/pyvenv.cfg", "env/a.py", "conda/conda-meta/a.json", "conda/a.py", "weights.npy"),
     *("lab/my_local.py", "secrets.json", "data/labels.json", "runs/notes.txt", "wandb/config.yaml"),
     *("out/config.yaml", "out/metrics.jsonl", "out/inputs/graph.txt", "sweep/run_index/job.json", "sweep/a.json"),
+    "sweep2/model.pt",
 ]
 IGNORED = {".gitignore": "\ufeffsecrets.json\r\n/data/\r\n*_local.py\r\n!\r\n", "lab/.gitignore": "!keep_local.py"}
 
@@ -42,12 +44,12 @@ class Files(Dataset):
         return np.load(self.files[index]), index % 2
 
 
-def lazy_run(count=4, **attributes):
+def lazy_run(count=4, kind_of_set=Files, **attributes):
     """A run on so many files in data/, whose Dataset has further attributes."""
     files = [f"data/{index}.npy" for index in range(count)]
     for index, file in enumerate(files):
         np.save(file, np.full(3, index / count, np.float32))
-    return dsgd.Run(task=from_torch(Files(files, **attributes), Files(files[:2]), lazy=True), n=2, batch_size=2)
+    return dsgd.Run(task=from_torch(kind_of_set(files, **attributes), Files(files[:2]), lazy=True), n=2, batch_size=2)
 
 
 DATA = [f"data/{index}.npy" for index in range(4)]
@@ -75,7 +77,7 @@ def sent(run, send=True):
     if files.archive is None:
         return None
     with ZipFile(files.archive) as archive:
-        names = json.loads(archive.read(LISTING))
+        names = list(json.loads(archive.read(LISTING))["files"])
         assert sorted(archive.namelist()) == sorted([LISTING, *(f"{COPY}/{name}" for name in names)])
     files.close()
     return names
@@ -85,8 +87,16 @@ def sent(run, send=True):
     ("attributes", "send", "more"),
     [
         ({}, True, []),
-        ({"table": "secrets.json", "start": Path("out/inputs/graph.txt")}, True, ["secrets.json", LEFT[-3]]),
-        ({"root": "data", "kind": "sweep", "out_dir": "out", "folder": "."}, True, ["data/labels.json"]),
+        (
+            {"table": "secrets.json", "start": Path("out/inputs/graph.txt")},
+            True,
+            ["secrets.json", "out/inputs/graph.txt"],
+        ),
+        (
+            {"root": "data", "kind": "sweep", "path": "out/inputs", "save_dir": "sweep2", "folder": "."},
+            True,
+            ["data/labels.json"],
+        ),
         ({"a": ".env", "b": "away/a.py", "c": "shown.txt", "d": "env/a.py", "root": "away"}, True, []),
         ({}, ["w*.npy", "data"], ["weights.npy", "data/labels.json"]),
     ],
@@ -94,7 +104,9 @@ def sent(run, send=True):
 )
 def test_the_files_that_are_sent(attributes, send, more, capsys):
     assert sent(lazy_run(**attributes), send) == sorted([*SENT, *DATA, *more])
-    assert f"sending {9 + len(more)} files of {Path.cwd()} to the cluster" in capsys.readouterr().err
+    err = capsys.readouterr().err
+    assert f"sending {9 + len(more)} files of {Path.cwd()} to the cluster" in err
+    assert "lab/my_local.py" in err.partition("because of .gitignore: ")[2]
 
 
 @pytest.mark.parametrize("pattern", [".env", "away", "env", "out", "missing", "../outside/a.py"])
@@ -130,19 +142,39 @@ def test_an_edit_does_not_reach_the_later_runs_of_a_command():
     files.close()
 
 
-@pytest.mark.parametrize("is_stale", [False, True])
-def test_a_node_works_in_the_drivers_folder_only_if_that_has_the_same_files(project, monkeypatch, is_stale):
+def test_the_gitignore_of_an_enclosing_repository_counts(project):
+    (project.parent / ".git").mkdir()
+    (project.parent / ".gitignore").write_text("a.yaml")
+    assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
+    (project.parent / ".gitignore").write_text("*")
+    assert sent(lazy_run()) == sorted([*SENT, *DATA])
+
+
+def test_a_relative_path_that_cannot_be_sent_gets_a_note(capsys):
+    sent(lazy_run(table="away/a.py"))
+    assert "note: away/a.py cannot be sent" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("node_has", ["the folder itself", "an equal copy", "a stale copy", "an old clone of the disk"])
+def test_a_node_works_at_the_drivers_path_only_if_that_has_the_same_project(project, monkeypatch, node_has):
+    is_stale = node_has in ("a stale copy", "an old clone of the disk")
     files, copy = Shipment(True), project.parent / "ray"
     files.add([lazy_run()])
     with ZipFile(files.archive) as archive:
         archive.extractall(copy)
     files.close()
     packed = pack([project / "lab", f"{project}/data/0.npy", f"{project}/weights.npy", f"{project}2"], files.location)
-    Path("conf/a.yaml").write_text("stale" * is_stale)
+    in_array = pack(np.array([f"{project}/data/0.npy"]), files.location)
+    if "copy" in node_has:
+        shutil.copytree(project.rename(project.with_name("driver")), project, symlinks=True)
+    (project / "conf/a.yaml").write_text("changed" * (node_has != "an equal copy"))
+    if "clone" in node_has:
+        os.utime(project / "conf/a.yaml", (0, 0))
     monkeypatch.chdir(copy)
     before = sys.path.copy(), dict(os.environ), copy
     with working_in(files.location) as root:
         assert Path.cwd() == Path(root) == (copy / COPY if is_stale else project)
+        assert unpack(in_array, root).tolist() == [f"{root}/data/0.npy"]
         assert unpack(packed, root) == [
             Path(root, "lab"),
             f"{root}/data/0.npy",
@@ -166,11 +198,27 @@ def test_one_stale_or_missing_file_is_found_and_named(monkeypatch, file_bytes):
         check_data(run, expected)
 
 
-def test_of_very_many_files_a_sample_is_read_and_unneeded_ones_may_be_missing(monkeypatch):
+def test_of_very_many_files_a_sample_is_read(monkeypatch):
     monkeypatch.setattr(data_check, "FILES", 10)
-    run = lazy_run(count=30, labels_file="weights.npy")
+    run = lazy_run(count=30)
     expected = DataChecks().expected(run, remote=True)
     assert 7 <= sum(map(len, expected.samples[0].lists)) <= 10
+
+
+class Logging(Files):
+    def __getitem__(self, index):
+        with open(self.history, "a") as file:
+            file.write("read")
+        return super().__getitem__(index)
+
+
+def test_a_single_file_is_compared_unless_it_is_missing_or_the_data_set_writes_to_it():
+    run = lazy_run(kind_of_set=Logging, labels_file="weights.npy", history="secrets.json")
+    expected = DataChecks().expected(run, remote=True)
+    check_data(run, expected)
+    Path("weights.npy").write_text("stale")
+    with pytest.raises(OtherData, match=r"weights\.npy differ"):
+        check_data(run, expected)
     os.remove("weights.npy")
     check_data(run, expected)
 
@@ -188,9 +236,9 @@ TINY = ("task=digits", "n=2", "steps=1", "metrics=[consensus]", "backend=ray", "
 
 @pytest.mark.parametrize("more", [(), ("seed=0,1",)], ids=["run", "sweep"])
 def test_the_runtime_environment_of_a_command_line_is_used_and_not_stored(dsgd_command, backends, more):
-    words = "backend.runtime_env={pip: [einops, timm]}", "backend.runtime_env.env_vars.A=b"
+    words = "backend.runtime_env={pip: [einops, timm]}", "backend.runtime_env.env_vars.A=1"
     assert dsgd_command("run", *TINY, *words, *more, "--out", "new")[0] == 0
-    assert backends[0].runtime_env == {"pip": ["einops", "timm"], "env_vars": {"A": "b"}}
+    assert backends[0].runtime_env == {"pip": ["einops", "timm"], "env_vars": {"A": "1"}}
     stored = b"".join(file.read_bytes() for file in Path("new").rglob("*") if file.is_file())
     assert b"actors" in stored
     assert b"runtime_env" not in stored

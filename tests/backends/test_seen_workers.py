@@ -13,17 +13,19 @@ from dsgd.ensemble.timesheet import ACTIVITIES, Spending, Timesheet, begin_train
 from tests.helpers.waiting import DEADLINE
 
 MODEL = """
-import multiprocessing, os
+import ctypes, multiprocessing, os
 from torch import nn
 
 class Net(nn.Linear):
     def __init__(self):
         super().__init__(64, 10)
         if multiprocessing.parent_process():
-            os.write(1, f"built in {os.getpid()}\\n".encode())
+            libc = ctypes.CDLL(None)
+            libc.fdopen.restype = ctypes.c_void_p  # a buffered stream, even under PYTHONUNBUFFERED
+            libc.fputs(f"built in {os.getpid()}\\n".encode(), ctypes.c_void_p(libc.fdopen(1, b"w")))
 
     def forward(self, x):
-        if os.path.exists("fail") and multiprocessing.parent_process():
+        if multiprocessing.parent_process() and os.path.exists("fail"):
             raise KeyError("mask")
         return super().forward(x.flatten(1))
 """
@@ -48,9 +50,10 @@ def test_processes_show_their_output_their_traceback_and_their_seconds(dsgd_comm
     assert 'File "/' not in traceback
 
     Path("fail").unlink()
-    status, out, _ = dsgd_command("resume", "a", *code)
-    assert (status, Path("a/traceback.txt").exists()) == (0, False)
-    assert " ".join(ACTIVITIES) in " ".join(out.split())
+    assert dsgd_command("resume", "a", *code, "backend=local")[0] == 0
+    assert not Path("a/traceback.txt").exists()
+    _, out, _ = dsgd_command("resume", "a", *code, *backend, "steps=5")
+    assert all(" ".join(ACTIVITIES) in " ".join(text.split()) for text in (out, dsgd_command("show", "a")[1]))
     summary = json.loads(Path("a/summary.json").read_text())
     rows = summary["workers"]
     assert [(row["worker"], row["node"], row["device"], row["replicas"]) for row in rows] == [
@@ -58,8 +61,8 @@ def test_processes_show_their_output_their_traceback_and_their_seconds(dsgd_comm
         (1, 0, "cpu", 2),
     ]
     assert all(row[activity] > 0 for row in rows for activity in ACTIVITIES)
-    training = summary["seconds"] - max(row["start"] for row in rows)
-    assert summary["replica_steps_per_second"] == pytest.approx(12 / training)
+    training = max(sum(row[activity] for activity in ACTIVITIES[1:]) for row in rows)
+    assert summary["replica_steps_per_second"] == pytest.approx(4 * (5 - 3) / training)
     assert dsgd_command("report", "a")[0] == 0
     assert "Seconds of each worker" in Path("a/report.html").read_text()
 
@@ -85,7 +88,7 @@ def test_each_second_goes_to_the_innermost_activity_and_no_step_waits_for_the_gp
 def test_lines_have_their_workers_number_and_no_repeats(capsys):
     echo = Echo()
     echo.show(0, b"same\nsame\nha")
-    echo.show(1, b"same\n10%\r20%\r\n\x1b[2J\xff\n:task_name:call\nno end")
+    echo.show(1, b"same\n10%\r\x1b[32m20%\r\n\x1b[2J\xff\n:task_name:call\nno end")
     echo.show(0, b"lf\n")
     echo.finish()
     assert capsys.readouterr() == (
@@ -96,6 +99,7 @@ def test_lines_have_their_workers_number_and_no_repeats(capsys):
 
 
 def test_a_workers_text_loses_hosts_and_paths(monkeypatch):
-    monkeypatch.setattr(socket, "gethostname", lambda: "gpu-7.lab.org")
-    text = f"{Path.cwd()}/a/b.py on gpu-7.lab.org: peer [10.0.0.2]:5, [fe80::1]:6 or 10.0.0.3. torch 2.6.0, x[1::2]"
-    assert anonymous(text) == "a/b.py on HOST: peer [HOST]:5, [HOST]:6 or HOST. torch 2.6.0, x[1::2]"
+    monkeypatch.setattr(socket, "gethostname", lambda: "gpu-7")
+    text = f"{Path.cwd()}/a/b.py on gpu-7.lab.org: peer [10.0.0.2]:5, [fe80::1]:6 or 10.0.0.3. http://gpu-7:9/x"
+    assert anonymous(text) == "a/b.py on HOST: peer [HOST]:5, [HOST]:6 or HOST. http://HOST:9/x"
+    assert anonymous(harmless := "cuDNN 9.1.0.70, gpu-70, x[1::2]") == harmless

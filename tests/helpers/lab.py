@@ -264,7 +264,7 @@ def check_stale_data(lab, *words, data=LAZY, differs="the contents of"):
     data += [f"task.root={lab.head.mount / outside}/examples"] * ("--data" in data)
     status, _, err = lab.run(*data, *words)
     assert status == 1
-    *_, address, failure = (line for line in err.splitlines() if line.startswith(("cluster node", "failed")))
+    *_, address, failure = (line for line in err.splitlines() if line.startswith(("reminder: cluster node", "failed")))
     assert address.rpartition(" is ")[2] in [host.address for host in lab.cluster.workers]
     assert " on cluster node " in failure
     assert f"{differs} " in failure

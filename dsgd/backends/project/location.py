@@ -12,12 +12,15 @@ import json
 import os
 import pickle
 import sys
-from collections.abc import Iterator
-from contextlib import chdir, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import chdir, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from pathlib import Path, PurePath
 from typing import Any
+
+import numpy as np
 
 from dsgd.data.lazy.reader import Reader
 
@@ -49,25 +52,24 @@ def working_in(location: Location | None) -> Iterator[str]:
     if location is None:
         yield ""
         return
-    root, folders = location.root, [os.getcwd(), location.cwd]
     import_paths, environment = list[str](), dict[str, str]()
     if os.path.isfile(LISTING):
         started_in = os.environ.get("OLDPWD", location.cwd)  # of `ray start`: Ray's shell has gone from there to here
         root = _same_project([location.root, started_in]) or os.path.abspath(COPY)
-        folders = [root + location.cwd.removeprefix(location.root), location.cwd, started_in]
-        os.makedirs(folders[0], exist_ok=True)
+        folder = root + location.cwd.removeprefix(location.root)
+        os.makedirs(folder, exist_ok=True)
         import_paths = [_moved(path, location.root, root) for path in location.import_paths]
         if not os.environ.get("DSGD_DATA"):  # the built-in data sets stay where they are without a project
             environment["DSGD_DATA"] = os.path.join(started_in, "data")
-
-    def files_found(folder: str) -> int:
-        return sum(os.path.exists(os.path.join(folder, path)) for path in location.relative_paths)
+    else:
+        root = location.root
+        folder = max(os.getcwd(), location.cwd, key=partial(_count_existing, location.relative_paths))
 
     before = sys.path.copy()
     sys.path[:0] = import_paths
     os.environ.update(environment)
     try:
-        with chdir(max(folders, key=files_found)):
+        with chdir(folder):
             yield root
     finally:
         sys.path[:] = before
@@ -75,21 +77,27 @@ def working_in(location: Location | None) -> Iterator[str]:
             os.environ.pop(name, None)
 
 
-def _same_project(folders: list[str]) -> str | None:
-    """Return the first folder that has all files of Ray's copy, with the same contents."""
-    names = json.loads(Path(LISTING).read_text("utf-8"))
+def _count_existing(paths: Sequence[str], folder: str) -> int:
+    return sum(os.path.exists(os.path.join(folder, path)) for path in paths)
+
+
+def _same_project(folders: Sequence[str]) -> str | None:
+    """Return the first folder that is the driver's own, or that has all files of Ray's copy with their contents."""
+    listing = json.loads(Path(LISTING).read_text("utf-8"))
     for folder in folders:
-        try:
-            if all(filecmp.cmp(Path(COPY, name), Path(folder, name), shallow=False) for name in names):
+        with suppress(OSError):
+            # The driver may have written to its files since, as to a log. A clone of its disk has older ones.
+            is_current = (os.stat(Path(folder, name)).st_mtime_ns >= time for name, time in listing["files"].items())
+            if os.stat(folder).st_ino == listing["inode"] and all(is_current):
                 return folder
-        except OSError:
-            continue
+            if all(filecmp.cmp(Path(COPY, name), Path(folder, name), shallow=False) for name in listing["files"]):
+                return folder
     return None
 
 
 def _moved(path: str, old_root: str, new_root: str) -> str:
     """Return the place on this node of a path in the driver's project. A file that was not sent stays where it is."""
-    if not _is_inside(path, old_root):
+    if new_root == old_root or not _is_inside(path, old_root):
         return path
     moved = new_root + path.removeprefix(old_root)
     return path if os.path.exists(path) and not os.path.exists(moved) else moved
@@ -115,6 +123,9 @@ def pack(value: object, location: Location | None) -> bytes:
         def reducer_override(self, value: Any) -> Any:
             if isinstance(value, Reader):  # it would pickle a data set with lambdas apart
                 return Reader, value.arguments_of_copy
+            is_text = type(value) is np.ndarray and value.dtype.kind == "U"
+            if location and is_text and np.char.startswith(value, location.root).any():
+                return np.array, (value.tolist(),)
             return super().reducer_override(value)
 
     file = io.BytesIO()

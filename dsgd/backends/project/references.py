@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -22,6 +23,7 @@ from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 
 LONGEST_PATH = 1024
+OUTPUTS = re.compile(r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|$)", re.IGNORECASE)
 CloudPickler: Any = import_module("ray.cloudpickle").CloudPickler
 
 
@@ -35,14 +37,19 @@ class References:
     has_code: bool = False  # also code without a file, as in a notebook
 
 
-def references_of(runs: Sequence[Run]) -> References:
-    """Return what these runs and the loaded plug-ins refer to."""
-    walk = _Walk()
+def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> References:
+    """Return what these runs and the loaded plug-ins refer to, except by absolute paths outside the folder `root`.
+
+    The data sets of the `known` readers are left out, and new readers are added there.
+    """
+    walk = _Walk(known)
     walk.dump((carried(), runs))
     found = walk.found
     found.has_code |= bool(carried())
     found.files.update(str(path) for run in runs for path in run.inputs())
     for text in walk.texts:
+        if os.path.isabs(text) and not text.startswith(root):
+            continue
         file, _ = file_and_member(text)
         if os.path.isfile(file):
             found.files.add(file)
@@ -52,8 +59,9 @@ def references_of(runs: Sequence[Run]) -> References:
 class _Walk(CloudPickler):  # type: ignore[misc]  # Ray's copy of cloudpickle has no types
     """A pickler that writes nothing, and notes what it meets."""
 
-    def __init__(self) -> None:
+    def __init__(self, known: set[Reader]) -> None:
         super().__init__(SimpleNamespace(write=lambda data: None))
+        self.known = known
         self.found = References()
         self.texts: set[str] = set()
 
@@ -69,7 +77,9 @@ class _Walk(CloudPickler):  # type: ignore[misc]  # Ray's copy of cloudpickle ha
         if isinstance(value, torch.Tensor) or (isinstance(value, np.ndarray) and value.dtype.kind != "O"):
             return tuple, ()
         if isinstance(value, Reader):
-            return Reader, value.arguments_of_copy
+            is_known = value in self.known
+            self.known.add(value)
+            return Reader, () if is_known else value.arguments_of_copy
         if isinstance(value, type | FunctionType):
             self._note_module(value.__module__)
         elif isinstance(value, ModuleType):
@@ -77,7 +87,8 @@ class _Walk(CloudPickler):  # type: ignore[misc]  # Ray's copy of cloudpickle ha
         elif brings_examples(value):  # the nodes do not read the files that its settings name
             return type(value), (value.load(),)
         elif hasattr(value, "__dict__"):
-            self.found.folders.update(folders_of(vars(value)).values())
+            folders = folders_of({str(name): one for name, one in vars(value).items()})
+            self.found.folders.update(folder for name, folder in folders.items() if not OUTPUTS.search(name))
         return super().reducer_override(value)
 
     def _note_text(self, text: str) -> None:

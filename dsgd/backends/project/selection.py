@@ -51,40 +51,56 @@ def _is_general(folder: Path) -> bool:
 
 
 class Selection:
-    """The files of the project in `root`, by their names relative to it."""
+    """The files of the project in `root`, by their names relative to it.
+
+    Attributes:
+        ignored: The sources that a .gitignore has kept back one by one.
+    """
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        self.ignored: list[str] = []
         self._ours = {Path(import_module(name).__path__[0]).resolve() for name in OURS}  # the nodes have their own
         self._barred: dict[Path, bool] = {root: False}
         self._patterns: dict[Path, GitIgnoreSpec] = {}
+        # The project may be a part of a repository, whose .gitignore counts unless it names the whole project.
+        self._top = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)
+        if self._is_ignored(root):
+            self._top = root
 
     def sources(self) -> Iterator[str]:
         """Yield the Python files and small configuration files that no .gitignore names."""
         for path in self._walk(self.root, skips_ignored=True):
-            is_small = path.suffix in CONFIGURATIONS and path.stat().st_size <= SMALL_BYTES
-            if is_small or path.suffix == ".py":
+            if _is_source(path):
                 yield self._name(path)
 
     def named(self, given: str) -> Iterator[str]:
         """Yield a file that a run or the user names, or the files in such a folder, unless they must not be sent."""
         path = Path(os.path.abspath(given))
-        if not self._may_send(path):
+        if self._is_barred(path):
             return
-        files = self._walk(path, skips_ignored=False) if path.is_dir() else [path] * path.is_file()
-        yield from map(self._name, files)
+        if path.is_file():
+            yield self._name(path)
+        elif path.is_dir() and not any(map(_holds_results, self._lineage(path.resolve()))):
+            yield from map(self._name, self._walk(path, skips_ignored=False))
+
+    def _lineage(self, path: Path) -> list[Path]:
+        """List a path and the folders between it and the root."""
+        return [one for one in (path, *path.parents) if self.root in one.parents]
 
     def _name(self, path: Path) -> str:
         return path.relative_to(self.root).as_posix()
 
     def _walk(self, folder: Path, skips_ignored: bool, above: tuple[Path, ...] = ()) -> Iterator[Path]:
         real = folder.resolve()
-        if real in above or _holds_results(folder) or not os.access(folder, os.R_OK | os.X_OK):
+        if real in above or (real != self.root and _holds_results(real)) or not os.access(folder, os.R_OK | os.X_OK):
             return
         for path in sorted(folder.iterdir()):
-            if not self._may_send(path):
+            if self._is_barred(path):
                 continue
             if skips_ignored and (self._is_ignored(path) or self._links_to_omitted(path)):
+                if path.is_file() and _is_source(path):
+                    self.ignored.append(self._name(path))
                 continue
             if path.is_file() and os.access(path, os.R_OK):
                 yield path
@@ -95,20 +111,17 @@ class Selection:
         """Return True for a link to something that is ignored, or that lies in a folder that is ignored or a run's."""
         if not path.is_symlink():
             return False
-        target = Path(os.path.realpath(path))
-        inside = [one for one in (target, *target.parents) if self.root in one.parents]
-        return any(self._is_ignored(one) or _holds_results(one) for one in inside)
-
-    def _may_send(self, path: Path) -> bool:
-        """Return True if a path, and what it links to, is inside the project, and neither hidden nor installed."""
-        return not self._is_barred(path) and not self._is_barred(Path(os.path.realpath(path)))
+        return any(self._is_ignored(one) or _holds_results(one) for one in self._lineage(Path(os.path.realpath(path))))
 
     def _is_barred(self, path: Path) -> bool:
+        """Return True if a path, or what it links to, is outside the project, hidden, or installed."""
         if path in self._barred:
             return self._barred[path]
         if path == path.parent:
             return True
         is_barred = self._is_barred(path.parent) or path.name.startswith(".")
+        if not is_barred and os.path.islink(path):
+            is_barred = not os.path.exists(path) or self._is_barred(Path(os.path.realpath(path)))
         if not is_barred and os.path.isdir(path):
             is_barred = path in self._ours or _is_environment(path)
             self._barred[path] = is_barred
@@ -118,7 +131,7 @@ class Selection:
         """Return True if the nearest .gitignore with a pattern for a path names it."""
         ending = "/" if path.is_dir() else ""
         for folder in path.parents:
-            if not folder.is_relative_to(self.root):
+            if not folder.is_relative_to(self._top):
                 break
             verdict = self._patterns_in(folder).check_file(path.relative_to(folder).as_posix() + ending).include
             if verdict is not None:
@@ -131,6 +144,10 @@ class Selection:
             lines = file.read_text("utf-8-sig", errors="replace").splitlines() if file.is_file() else []
             self._patterns[folder] = GitIgnoreSpec.from_lines(filter(_is_pattern, lines))
         return self._patterns[folder]
+
+
+def _is_source(file: Path) -> bool:
+    return file.suffix == ".py" or (file.suffix in CONFIGURATIONS and file.stat().st_size <= SMALL_BYTES)
 
 
 def _is_pattern(line: str) -> bool:

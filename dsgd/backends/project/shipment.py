@@ -17,6 +17,7 @@ from dsgd.backends.project.references import References, references_of
 from dsgd.backends.project.selection import Selection, project_root
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker_output import tell
+from dsgd.data.lazy.reader import Reader
 from dsgd.introspection.own_code import file_of, is_installed, is_installed_file
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.provenance.own_modules import Loader
@@ -25,6 +26,10 @@ from dsgd.training.run import Run
 MOST_BYTES, MOST_FILES = 250_000_000, 100_000  # the head keeps the archive in memory, and takes 512 MiB at most
 MOST_LISTED = 8  # names in a message
 MOST_RELATIVE_PATHS = 64  # by which a node finds the working directory
+NOT_SENT = (
+    "cannot be sent, being hidden or outside the project; unless the nodes have the same project, use an absolute "
+    "path that they have, or backend.send=false"
+)
 
 
 class Shipment:
@@ -48,7 +53,8 @@ class Shipment:
         if self._root is None and not obstacle:
             self._obstacle = "the working directory is a home or temporary folder; run this in the project's folder"
         self._has_sources = False
-        self._sizes: dict[str, int] = {}  # of the files in the archive
+        self._readers: set[Reader] = set()  # of the data sets that have been searched
+        self._files: dict[str, os.stat_result] = {}  # those in the archive
         self._folder: tempfile.TemporaryDirectory[str] | None = None
 
     @property
@@ -68,11 +74,12 @@ class Shipment:
         Raises:
             BackendError: `backend.send` names nothing that can be sent, or the archive cannot be written.
         """
-        found = references_of(runs)
+        root = self._root or self._cwd
+        found = references_of(runs, str(root), self._readers)
         if not (found.has_code or found.files or found.folders or self._patterns):
             return
-        root = self._root or self._cwd
-        self.location = Location(str(root), str(self._cwd), _import_paths(root), _relative_paths(found))
+        relative_paths = _relative_paths(found) or (self.location.relative_paths if self.location else ())
+        self.location = Location(str(root), str(self._cwd), _import_paths(root), relative_paths)
         if self._is_off:
             return
         if self._obstacle:
@@ -81,11 +88,14 @@ class Shipment:
                 self._give_up(self._obstacle)
             return
 
-        new = self._new_files(self._needed(Selection(root), found), root)
+        selection = Selection(root)
+        new = self._new_files(self._needed(selection, found), root)
         if new is None:
             self._give_up(f"it is above the limit of {in_bytes(MOST_BYTES)} or {MOST_FILES:,} files")
         elif new:
             self._write(new, root)
+            if ignored := [name for name in selection.ignored if name not in new]:
+                tell(f"not sent, because of .gitignore: {_listed(ignored)}; backend.send adds files")
 
     def _give_up(self, reason: str) -> None:
         tell(f"note: the project is not sent to the cluster, so the nodes need its files: {reason}")
@@ -101,41 +111,54 @@ class Shipment:
             yield from selection.sources()
         # A data set whose folder is the project's names its files by more than that.
         folders = (folder for folder in found.folders if not self._cwd.is_relative_to(os.path.abspath(folder)))
-        for path in chain(found.code, found.files, folders):
+        for path in chain(found.code, folders):
             yield from selection.named(path)
+        withheld = []
+        for path in found.files:
+            names = [*selection.named(path)]
+            yield from names
+            if not names and not os.path.isabs(path):
+                withheld.append(path)
+        if withheld:
+            others = f" and {len(withheld) - 1:,} more files" * (len(withheld) > 1)
+            tell(f"note: {min(withheld)}{others} {NOT_SENT}")
 
-    def _new_files(self, names: Iterable[str], root: Path) -> dict[str, int] | None:
-        """Return the sizes of the files that the archive lacks; None as soon as they would exceed its limit."""
-        new, total = dict[str, int](), sum(self._sizes.values())
+    def _new_files(self, names: Iterable[str], root: Path) -> dict[str, os.stat_result] | None:
+        """Return the files that the archive lacks; None as soon as they would exceed its limit."""
+        new, total = dict[str, os.stat_result](), _bytes_of(self._files)
         for name in names:
-            if name not in new and name not in self._sizes:
-                new[name] = os.path.getsize(root / name)
-                total += new[name]
-            if total > MOST_BYTES or len(new) + len(self._sizes) > MOST_FILES:
+            if name not in new and name not in self._files:
+                new[name] = os.stat(root / name)
+                total += new[name].st_size
+            if total > MOST_BYTES or len(new) + len(self._files) > MOST_FILES:
                 return None
         return new
 
-    def _write(self, new: dict[str, int], root: Path) -> None:
+    def _write(self, new: dict[str, os.stat_result], root: Path) -> None:
         earlier, earlier_folder = self.archive, self._folder
         try:
             self._folder = tempfile.TemporaryDirectory(prefix="dsgd-", ignore_cleanup_errors=True)
-            # Entries without dates give equal projects the same hash, under which the nodes cache them.
+            changed_at = {name: status.st_mtime_ns for name, status in sorted((self._files | new).items())}
             with ZipFile(str(self.archive), "w") as archive:
                 if earlier:
                     with ZipFile(earlier) as kept:
-                        for name in self._sizes:
+                        for name in self._files:
                             archive.writestr(ZipInfo(f"{COPY}/{name}"), kept.read(f"{COPY}/{name}"))
                 for name in sorted(new):
                     archive.writestr(ZipInfo(f"{COPY}/{name}"), (root / name).read_bytes())
-                archive.writestr(ZipInfo(LISTING), json.dumps(sorted([*self._sizes, *new])))
+                archive.writestr(ZipInfo(LISTING), json.dumps({"inode": root.stat().st_ino, "files": changed_at}))
         except (OSError, UnicodeError) as error:
             raise BackendError(f"the project cannot be packed ({error}); backend.send=false sends nothing") from None
         finally:
             if earlier_folder:
                 earlier_folder.cleanup()
-        self._sizes |= new
+        self._files |= new
         count = f"{len(new):,} {'more ' * bool(earlier)}file{'s' * (len(new) > 1)}"
-        tell(f"sending {count} of {root} to the cluster ({in_bytes(sum(new.values()))}): {_overview(new)}")
+        tell(f"sending {count} of {root} to the cluster ({in_bytes(_bytes_of(new))}): {_overview(new)}")
+
+
+def _bytes_of(files: dict[str, os.stat_result]) -> int:
+    return sum(status.st_size for status in files.values())
 
 
 def _matches(selection: Selection, pattern: str) -> Iterator[str]:
@@ -154,7 +177,10 @@ def _matches(selection: Selection, pattern: str) -> Iterator[str]:
 
 def _overview(names: Iterable[str]) -> str:
     """List the project's files and folders that hold these names."""
-    entries = sorted({"".join(name.partition("/")[:2]) for name in names})
+    return _listed(sorted({"".join(name.partition("/")[:2]) for name in names}))
+
+
+def _listed(entries: Sequence[str]) -> str:
     more = f" and {len(entries) - MOST_LISTED} more" if len(entries) > MOST_LISTED else ""
     return ", ".join(entries[:MOST_LISTED]) + more
 

@@ -249,6 +249,8 @@ def _check_arrival(run: Run) -> None:
     """Raise KnobError if the module computes other numbers here than in the process that sent the run."""
     sent, here = run.checks.numbers or (), _numbers(run)
     if here and not np.allclose(here, sent, rtol=SAME_NUMBERS, atol=0):
-        given = "a module whose loss or gradient is another in a worker, since pickle leaves out a part of it"
-        raise KnobError("model", f"got {given}; expected a function that builds it, or backend=local")
+        given = "a module whose loss or gradient is another in a worker"
+        files = "the same files on its node, if it reads any (backend.send)"
+        whole = "if pickle leaves out a part of it, a function that builds it"
+        raise KnobError("model", f"got {given}; expected {files}, or {whole}")
     run.checks.travelled = False

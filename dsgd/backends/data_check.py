@@ -10,6 +10,7 @@ import hashlib
 import math
 import os
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 from typing import Any
@@ -147,11 +148,18 @@ def _sample(split: Source | FileRows) -> SplitSample:
     drawn = generator(0, "verified").permutation(int(reader.starts[-1]))[:count]
     rows = np.union1d(drawn, reader.starts[:-1])  # with each replica's first example
     single = {paths[0]: version(Path(paths[0])) for paths in listing.lists if len(paths) == 1}
-    sketches = _sketches(reader, rows)
-    if not _alike(_sketches(reader, rows), sketches).all():  # a transform has a generator of its own
-        rows = rows[:0]
+    rows, sketches = _repeatable_examples(reader, rows)
     written = [[path] for path, before in single.items() if version(Path(path)) != before]  # a log or a cache
     return SplitSample(*_hash_lists([paths for paths in listing.lists if paths not in written]), rows, sketches)
+
+
+def _repeatable_examples(reader: Reader, rows: Array) -> tuple[Array, Array]:
+    """Return the rows with their sketches. Return none if a transform has a generator of its own."""
+    with suppress(InputError):  # the run that meets a bad example reports it, with its step and node
+        sketches = _sketches(reader, rows)
+        if _alike(_sketches(reader, rows), sketches).all():
+            return rows, sketches
+    return rows[:0], np.empty(0)
 
 
 class _FileLists(Contents):

@@ -111,8 +111,10 @@ def test_the_files_that_are_sent(attributes, send, more, capsys):
 
 @pytest.mark.parametrize("pattern", [".env", "away", "env", "out", "missing", "../outside/a.py"])
 def test_the_setting_cannot_add_what_is_never_sent(pattern):
-    with pytest.raises(BackendError, match=r"^backend\.send: "):
-        sent(dsgd.Run(task="digits"), [pattern])
+    files = Shipment([pattern])
+    for _ in range(2):  # a sweep goes on with its next run
+        with pytest.raises(BackendError, match=r"^backend\.send: "):
+            files.add([dsgd.Run(task="digits")])
 
 
 def test_nothing_is_sent_needlessly_or_against_the_setting(capsys):

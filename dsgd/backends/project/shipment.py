@@ -74,10 +74,15 @@ class Shipment:
         Raises:
             BackendError: `backend.send` names nothing that can be sent, or the archive cannot be written.
         """
-        root = self._root or self._cwd
-        found = references_of(runs, str(root), self._readers)
-        if not (found.has_code or found.files or found.folders or self._patterns):
-            return
+        root, readers = self._root or self._cwd, self._readers.copy()
+        found = references_of(runs, str(root), readers)
+        if found.has_code or found.files or found.folders or self._patterns:
+            self._add_references(found, root)
+        # Only now, so that after an error the next run starts over.
+        self._readers, self._patterns = readers, ()
+        self._has_sources |= found.has_code
+
+    def _add_references(self, found: References, root: Path) -> None:
         relative_paths = _relative_paths(found) or (self.location.relative_paths if self.location else ())
         self.location = Location(str(root), str(self._cwd), _import_paths(root), relative_paths)
         if self._is_off:
@@ -103,11 +108,9 @@ class Shipment:
         self.close()
 
     def _needed(self, selection: Selection, found: References) -> Iterator[str]:
-        patterns, self._patterns = self._patterns, ()
-        for pattern in patterns:
+        for pattern in self._patterns:
             yield from _matches(selection, pattern)
         if found.has_code and not self._has_sources:
-            self._has_sources = True
             yield from selection.sources()
         # A data set whose folder is the project's names its files by more than that.
         folders = (folder for folder in found.folders if not self._cwd.is_relative_to(os.path.abspath(folder)))

@@ -157,7 +157,7 @@ def _of_run(folder: Path) -> Facts:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
-    texts = ("data", "execution", "stopped_early", "quarantined_nodes")
+    texts = ("data", "execution", "stopped_early", "quarantined_nodes", "traceback", "workers")
     found |= {name: summary[name] for name in (*told, *texts) if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
     return {"status": status_word(state_of(summary)), "steps": done} | found

@@ -146,6 +146,7 @@ def _of_run(found: Facts) -> str:
         head["budget"] = f"{output.cell(seconds)} simulated seconds"
     told = (
         "error",
+        "traceback",
         "stopped_early",
         "quarantined_nodes",
         "data",
@@ -163,7 +164,7 @@ def _of_run(found: Facts) -> str:
     last = {name: value for name, value in measured.items() if name not in derived}
     parts = head | {"age": age(found["age_seconds"])}, asked, derived, last
     text = "\n\n".join(output.pairs(part) for part in parts if part)
-    text = output.with_workers(text, found.get("summary", {}))
+    text = output.with_workers(text, found)
     return output.with_notes(text, selection_notes(measured, [Selection.from_fields(found)]))
 
 

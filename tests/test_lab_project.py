@@ -77,6 +77,17 @@ def test_a_stale_copy_of_the_project_is_not_used(lab):
     lab.assert_local_numbers(*SETTINGS, *LAZY, f"task.root={lab.path}/examples")
 
 
+def test_a_project_above_the_limit_is_not_sent_and_a_stale_copy_is_rejected(lab):
+    for host in lab.cluster.workers:
+        write_project(lab.folder_on(host), stale=True)
+    with (lab.folder / "large.bin").open("wb") as file:
+        file.truncate(2**28)
+    status, _, err = lab.run(*LAZY, TASKS, "backend.send=large.bin")
+    assert status == 1
+    assert "note: the project is not sent to the cluster" in err
+    assert re.search(r"on cluster node \d failed: the contents of examples/00.npy differ", err)
+
+
 def test_a_node_that_has_the_same_project_works_in_it(lab):
     """As on a shared disk, it then finds a file that no setting names."""
     np.save(lab.folder / "scale.npy", 0.5)

@@ -183,8 +183,8 @@ def start_failure(error: Exception) -> BackendError | None:
     if not (isinstance(error, RayTaskError) or (isinstance(error, ActorDiedError) and error.actor_init_failed)):
         return None
     text = relative_frames(str(error)).strip()
-    last_line = text.rpartition("\n")[2].strip()[-LONGEST_REASON:]
-    failure = BackendError(f"a worker failed to start ({last_line}); check that every node has this version of dsgd")
+    remedy = "check that every node has this version of dsgd"
+    failure = BackendError(f"a worker failed to start ({_last_line(text)}); {remedy}")
     vars(failure)[WORKER_TRACEBACK] = text
     return failure
 
@@ -194,5 +194,9 @@ def loss_reason(error: Exception) -> str:
     from ray.exceptions import RuntimeEnvSetupError
 
     if isinstance(error, RuntimeEnvSetupError):
-        return f"Ray cannot set up its runtime environment: {' '.join(anonymous(str(error)).split())[-LONGEST_REASON:]}"
+        return f"Ray cannot set up its runtime environment: {_last_line(anonymous(str(error)))}"
     return type(error).__name__
+
+
+def _last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2].strip()[:LONGEST_REASON]

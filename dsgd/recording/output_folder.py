@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,7 +18,7 @@ RAYS_COPIES = "working_dir_files"  # the folder in which Ray unpacks the working
 def output_folder(folder: Path, storage: str | Path | None, kind: str | None = "") -> Iterator[None]:
     """Keep a folder on shared storage during the block, as `mirrored` does."""
     with mirrored(folder, storage, kind):
-        mirror, path = mirror_of(folder), folder.resolve()
+        mirror, path = mirror_of(folder), Path(os.path.realpath(folder))
         if in_ray_job() and not mirror and RAYS_COPIES in path.parts:
             say(
                 f"warning: {folder} lies in Ray's copy of the job's working directory, which Ray may delete after the "

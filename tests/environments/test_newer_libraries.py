@@ -73,7 +73,7 @@ def test_the_advice_leaves_a_worker(newer_torch, monkeypatch):
     monkeypatch.delattr(torch, "set_num_threads")
     worker.train(sitting, job, 0, "127.0.0.1", None, None)
     with pytest.raises(supervisor.BackendError, match="set_num_threads") as raised:
-        supervisor._raise_failure(sitting.end.call_args.args, Mock())
+        supervisor._raise_failure([Mock(blame=str)], sitting.end.call_args.args, Mock())
     assert raised.value.__notes__ == [ADVICE]
 
 

@@ -176,7 +176,7 @@ def test_a_message_that_comes_again_in_the_next_exchange_is_refused(shared):
 
     office = partial(Office, 2, faults={"repeat": 1.0}, shared=shared)
     everywhere(((0, 1), (2, 3)), partial(mixed, times=1), office())
-    with pytest.raises(MessageError, match=r"sent exchange 1 from place ., .* due was exchange 2 from place ., "):
+    with pytest.raises(MessageError, match=r"sent exchange 1 from worker ., .* due was exchange 2 from worker ., "):
         everywhere(((0, 1), (2, 3)), partial(mixed, times=2), office())
 
 

@@ -16,7 +16,7 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.backends import ray_cluster, ray_fleet
+from dsgd.backends import ray_cluster, ray_worker
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.ray_actors import Actors, Needs, RayBackend
 from dsgd.backends.ray_handshake import probe
@@ -283,9 +283,9 @@ def test_a_node_that_is_slow_to_end_an_actor_gets_actors_again_once_it_answers(m
         return looks[-1]
 
     monkeypatch.setattr(Actors, "_still_silent", look)
-    monkeypatch.setattr(ray_fleet, "SECONDS_TO_KILL", 0)
-    monkeypatch.setattr(ray_fleet, "is_own_cluster", lambda: False)
-    monkeypatch.setattr(ray_fleet, "kill", lambda pid: (until(may_answer.exists), answered.touch()))
+    monkeypatch.setattr(ray_worker, "SECONDS_TO_KILL", 0)
+    monkeypatch.setattr(ray_worker, "is_own_cluster", lambda: False)
+    monkeypatch.setattr(ray_worker, "kill", lambda *_: (until(may_answer.exists), answered.touch()))
     fleet = Actors(Needs(cpus=1, gpus=0, placement="PACK", wait=10 * DEADLINE))
     (first,) = fleet.places(1, 1)
     assert first.host == "127.0.0.1"

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 import dsgd
-from dsgd.backends import RayBackend, ray_fleet
+from dsgd.backends import RayBackend, ray_worker
 from dsgd.backends.ray_cluster import _hushed, settings
 from dsgd.backends.ray_fleet import NODE, Actors, Needs
 from dsgd.backends.session import reusing_workers
@@ -159,7 +159,7 @@ def cloud(head, monkeypatch):
         assert not fits or group.wait(DEADLINE)
         return group
 
-    monkeypatch.setattr(ray_fleet, "SECONDS_TO_KILL", DEADLINE)
+    monkeypatch.setattr(ray_worker, "SECONDS_TO_KILL", DEADLINE)
     monkeypatch.setattr(Actors, "_request", patient)
     monkeypatch.setattr(Actors, "room", Actors.capacity)
     yield (cloud := Cloud(head))

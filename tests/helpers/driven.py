@@ -4,6 +4,7 @@ The run stands still after step `STRUCK`, until the test has done to its hosts w
 """
 
 import json
+import os
 import queue
 import sys
 import threading
@@ -14,7 +15,7 @@ from pathlib import Path
 from subprocess import PIPE
 from typing import Any
 
-from dsgd.backends import ray_actors, ray_fleet
+from dsgd.backends import ray_actors, ray_cluster, ray_fleet
 from dsgd.backends.supervisor import supervise
 from dsgd.config import load, resolved
 from dsgd.storage.run_folder import RunFolder
@@ -142,6 +143,9 @@ def main(folder, parted, *words):
         return supervise(doomed, replace(terms, start_timeout=DEADLINE), run, *others)
 
     ray_actors.supervise = supervise_doomed
+    # The hosts share their process table, in which Ray looks for this host's node, and would take the head.
+    connect, own = ray_cluster._connect, {"_node_ip_address": os.environ["HOST_ADDRESS"]}
+    ray_cluster._connect = lambda *given: connect(*given[:-1], given[-1] | own)
     if config.backend.wait < DEADLINE:
         ray_fleet.SHORTEST_WAIT = TO_PLACE
     into = RunFolder.create(folder, resolved(config))

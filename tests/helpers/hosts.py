@@ -138,7 +138,12 @@ class Host:
 
     def _how(self, env=None, **how):
         """Of this process's environment only the path of commands is passed on."""
-        own = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "HOME": str(self.home)}
+        own = {
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(ROOT),
+            "HOME": str(self.home),
+            "HOST_ADDRESS": self.address,
+        }
         return {"env": own | dict(env or {}), "stdin": subprocess.DEVNULL} | how
 
 

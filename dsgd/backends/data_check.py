@@ -33,6 +33,8 @@ from topologies.formats.files import version
 FILES, FILE_BYTES = 16_384, 2**28  # of each split, the most that is compared
 PIECES = 8  # of a file that is larger than its share of the bytes
 EXAMPLES, FEWEST_EXAMPLES, EXAMPLE_BYTES = 256, 16, 2**24
+# A single file of these kinds has been read already, like a table of labels, or it is being written, like a log.
+TEXTS = (".log", ".txt", ".out", ".csv", ".json", ".jsonl", ".yaml")
 TOLERANCE = 1e-4  # relative to an example's size, since another processor rounds a transform differently
 REMEDY = "give all nodes the same data, or keep the data inside the project and let dsgd send them (backend.send)"
 
@@ -170,14 +172,16 @@ class _FileLists(Contents):
         self.lists: list[Sequence[str]] = []
 
     def of_files(self, paths: Sequence[str]) -> Iterator[bytes]:
-        self.lists.append([path for path in paths if not path.endswith(".log")])
+        if len(paths) > 1 or not paths[0].endswith(TEXTS):
+            self.lists.append(paths)
         return iter(())
 
     def _row(self, items: Sequence[Any], depth: int, folders: Sequence[str]) -> Iterator[bytes]:
         yield from super()._row(items, depth, folders)
         # The walk takes an attribute's name and its text for a list, and so misses a single file.
-        if len(items) == 2 and isinstance(items[0], str) and isinstance(items[1], str | PurePath):
-            yield from () if os.path.isfile(items[0]) else self.of(items[1], depth, folders)
+        is_attribute = len(items) == 2 and isinstance(items[0], str) and not os.path.isfile(items[0])
+        if is_attribute and isinstance(items[1], str | PurePath) and "." in str(items[1]):
+            yield from super()._row(items[1:], depth, folders)
 
 
 def _hash_lists(lists: Sequence[Sequence[str]]) -> tuple[list[list[tuple[str, str]]], int]:

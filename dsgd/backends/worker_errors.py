@@ -12,7 +12,7 @@ from dsgd.backends.data_check import OtherData
 from dsgd.errors import describe_error
 from dsgd.introspection.user_frames import _chain
 
-PORT = r"(?=\]?:\d)"
+PORT = r"(?=(\]?:|', )\d)"
 # Without a port, only the addresses of private networks count: 9.1.0.70 is a version of cuDNN.
 PRIVATE = r"(10\.\d{1,3}|192\.168|172\.(1[6-9]|2\d|3[01]))(\.\d{1,3}){2}(?!\.?\w)"
 ADDRESS = re.compile(rf"(?<![\w.])(\d+(\.\d+){{3}}{PORT}|{PRIVATE})|(?<=\[)[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]+{PORT}")

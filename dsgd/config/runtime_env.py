@@ -6,6 +6,7 @@ the key has got it from a file, and is refused.
 
 from __future__ import annotations
 
+import json
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -49,14 +50,17 @@ def with_typed(backend: Any) -> Any:
     if not isinstance(backend, RayBackend):
         warnings.warn(f"{KEY} has no effect without backend=ray", stacklevel=1)
         return backend
-    given, problems = with_overrides({}, words)
+    given, problems = with_overrides({}, [*map(_variable_as_text, words)])
     if problems:
         raise ConfigError(*problems)
     runtime_env = given["backend"][RUNTIME_ENV]
     if not isinstance(runtime_env, dict | None):
         refuse(KEY, "got no mapping; expected one such as '{pip: [einops]}'")
-    if runtime_env and isinstance(variables := runtime_env.get("env_vars"), dict):  # Ray takes no numbers
-        runtime_env["env_vars"] = {
-            name: str(value) if type(value) is int else value for name, value in variables.items()
-        }
     return replace(backend, runtime_env=runtime_env)
+
+
+def _variable_as_text(word: str) -> str:
+    """Quote the value of an environment variable, which YAML might read as a number or as false."""
+    key, _, value = word.partition("=")
+    is_plain_variable = key.strip().startswith(f"{KEY}.env_vars.") and not value.startswith(("'", '"'))
+    return f"{key}={json.dumps(value)}" if is_plain_variable else word

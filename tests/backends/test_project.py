@@ -65,6 +65,7 @@ def project(tmp_path, monkeypatch):
     (root / "link.py").unlink()
     links = {"link.py": "lab/model.py", "away": "../outside", "away.py": "../outside/a.py", "shown.txt": ".env"}
     links |= {"circle": ".", "broken.py": "nothing", "told.json": "secrets.json", "kept.yaml": "out/config.yaml"}
+    links["data/latest"] = "../out/inputs"
     for name, target in links.items():
         (root / name).symlink_to(target)
     monkeypatch.chdir(root)
@@ -98,7 +99,7 @@ def sent(run, send=True):
             ["data/labels.json"],
         ),
         ({"a": ".env", "b": "away/a.py", "c": "shown.txt", "d": "env/a.py", "root": "away"}, True, []),
-        ({}, ["w*.npy", "data"], ["weights.npy", "data/labels.json"]),
+        ({}, ["w*.npy", "data", "[oc]*/*.yaml"], ["weights.npy", "data/labels.json"]),
     ],
     ids=["by default", "named files", "a named folder", "never", "backend.send"],
 )
@@ -148,18 +149,20 @@ def test_the_gitignore_of_an_enclosing_repository_counts(project):
     (project.parent / ".git").mkdir()
     (project.parent / ".gitignore").write_text("a.yaml")
     assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
-    (project.parent / ".gitignore").write_text("*")
-    assert sent(lazy_run()) == sorted([*SENT, *DATA])
+    (project.parent / ".gitignore").write_text("project/\na.yaml")
+    assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
 
 
 def test_a_relative_path_that_cannot_be_sent_gets_a_note(capsys):
-    sent(lazy_run(table="away/a.py"))
-    assert "note: away/a.py cannot be sent" in capsys.readouterr().err
+    sent(lazy_run(table="away/a.py", root="away"))
+    assert "note: away and 1 more cannot be sent" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("node_has", ["the folder itself", "an equal copy", "a stale copy", "an old clone of the disk"])
+@pytest.mark.parametrize(
+    "node_has", ["the folder itself", "an equal copy", "a stale copy", "an old clone of the disk", "edited code"]
+)
 def test_a_node_works_at_the_drivers_path_only_if_that_has_the_same_project(project, monkeypatch, node_has):
-    is_stale = node_has in ("a stale copy", "an old clone of the disk")
+    is_stale = node_has not in ("the folder itself", "an equal copy")
     files, copy = Shipment(True), project.parent / "ray"
     files.add([lazy_run()])
     with ZipFile(files.archive) as archive:
@@ -170,6 +173,7 @@ def test_a_node_works_at_the_drivers_path_only_if_that_has_the_same_project(proj
     if "copy" in node_has:
         shutil.copytree(project.rename(project.with_name("driver")), project, symlinks=True)
     (project / "conf/a.yaml").write_text("changed" * (node_has != "an equal copy"))
+    (project / "lab/model.py").write_text("edited" * (node_has == "edited code"))
     if "clone" in node_has:
         os.utime(project / "conf/a.yaml", (0, 0))
     monkeypatch.chdir(copy)
@@ -215,7 +219,7 @@ class Logging(Files):
 
 
 def test_a_single_file_is_compared_unless_it_is_missing_or_the_data_set_writes_to_it():
-    run = lazy_run(kind_of_set=Logging, labels_file="weights.npy", history="secrets.json")
+    run = lazy_run(kind_of_set=Logging, labels_file="weights.npy", history="sweep2/model.pt")
     expected = DataChecks().expected(run, remote=True)
     check_data(run, expected)
     Path("weights.npy").write_text("stale")
@@ -238,9 +242,9 @@ TINY = ("task=digits", "n=2", "steps=1", "metrics=[consensus]", "backend=ray", "
 
 @pytest.mark.parametrize("more", [(), ("seed=0,1",)], ids=["run", "sweep"])
 def test_the_runtime_environment_of_a_command_line_is_used_and_not_stored(dsgd_command, backends, more):
-    words = "backend.runtime_env={pip: [einops, timm]}", "backend.runtime_env.env_vars.A=1"
+    words = "backend.runtime_env={pip: [einops, timm]}", "backend.runtime_env.env_vars.A=false"
     assert dsgd_command("run", *TINY, *words, *more, "--out", "new")[0] == 0
-    assert backends[0].runtime_env == {"pip": ["einops", "timm"], "env_vars": {"A": "1"}}
+    assert backends[0].runtime_env == {"pip": ["einops", "timm"], "env_vars": {"A": "false"}}
     stored = b"".join(file.read_bytes() for file in Path("new").rglob("*") if file.is_file())
     assert b"actors" in stored
     assert b"runtime_env" not in stored

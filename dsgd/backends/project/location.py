@@ -9,6 +9,7 @@ from __future__ import annotations
 import filecmp
 import io
 import json
+import math
 import os
 import pickle
 import sys
@@ -27,6 +28,7 @@ from dsgd.data.lazy.reader import Reader
 # Ray puts its folder on Python's path, where a file such as topologies.py would replace a package. So the project
 # lies below it, under a name that cannot be imported.
 COPY, LISTING = "dsgd-project", "dsgd-project.json"
+CLOCK_SKEW = 5.0  # seconds between the driver and its file server
 
 
 @dataclass(frozen=True)
@@ -82,17 +84,22 @@ def _count_existing(paths: Sequence[str], folder: str) -> int:
 
 
 def _same_project(folders: Sequence[str]) -> str | None:
-    """Return the first folder that is the driver's own, or that has all files of Ray's copy with their contents."""
+    """Return the first folder that has all files of Ray's copy, with the same contents."""
     listing = json.loads(Path(LISTING).read_text("utf-8"))
     for folder in folders:
         with suppress(OSError):
-            # The driver may have written to its files since, as to a log. A clone of its disk has older ones.
-            is_current = (os.stat(Path(folder, name)).st_mtime_ns >= time for name, time in listing["files"].items())
-            if os.stat(folder).st_ino == listing["inode"] and all(is_current):
-                return folder
-            if all(filecmp.cmp(Path(COPY, name), Path(folder, name), shallow=False) for name in listing["files"]):
+            # In the driver's own folder, a file such as a log may have been written since it was packed.
+            since = listing["packed_at"] - CLOCK_SKEW if os.stat(folder).st_ino == listing["inode"] else math.inf
+            if all(_is_same_file(name, folder, since) for name in listing["files"]):
                 return folder
     return None
+
+
+def _is_same_file(name: str, folder: str, written_since: float) -> bool:
+    file = Path(folder, name)
+    if file.suffix != ".py" and file.stat().st_mtime >= written_since:
+        return True
+    return filecmp.cmp(Path(COPY, name), file, shallow=False)
 
 
 def _moved(path: str, old_root: str, new_root: str) -> str:

@@ -23,7 +23,9 @@ from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 
 LONGEST_PATH = 1024
-OUTPUTS = re.compile(r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|$)", re.IGNORECASE)
+OUTPUTS = re.compile(
+    r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|path|folder|root|$)", re.I
+)
 CloudPickler: Any = import_module("ray.cloudpickle").CloudPickler
 
 

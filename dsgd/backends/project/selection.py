@@ -63,10 +63,8 @@ class Selection:
         self._ours = {Path(import_module(name).__path__[0]).resolve() for name in OURS}  # the nodes have their own
         self._barred: dict[Path, bool] = {root: False}
         self._patterns: dict[Path, GitIgnoreSpec] = {}
-        # The project may be a part of a repository, whose .gitignore counts unless it names the whole project.
+        # The project may be a part of a repository, whose .gitignore counts too.
         self._top = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)
-        if self._is_ignored(root):
-            self._top = root
 
     def sources(self) -> Iterator[str]:
         """Yield the Python files and small configuration files that no .gitignore names."""
@@ -77,12 +75,16 @@ class Selection:
     def named(self, given: str) -> Iterator[str]:
         """Yield a file that a run or the user names, or the files in such a folder, unless they must not be sent."""
         path = Path(os.path.abspath(given))
-        if self._is_barred(path):
+        if self.is_barred(path):
             return
         if path.is_file():
             yield self._name(path)
-        elif path.is_dir() and not any(map(_holds_results, self._lineage(path.resolve()))):
+        elif path.is_dir() and not self.is_result(path):
             yield from map(self._name, self._walk(path, skips_ignored=False))
+
+    def is_result(self, path: Path) -> bool:
+        """Return True for a run folder, and for all that lies in one or links there."""
+        return any(map(_holds_results, self._lineage(Path(os.path.realpath(path)))))
 
     def _lineage(self, path: Path) -> list[Path]:
         """List a path and the folders between it and the root."""
@@ -96,9 +98,9 @@ class Selection:
         if real in above or (real != self.root and _holds_results(real)) or not os.access(folder, os.R_OK | os.X_OK):
             return
         for path in sorted(folder.iterdir()):
-            if self._is_barred(path):
+            if self.is_barred(path) or (path.is_symlink() and self.is_result(path)):
                 continue
-            if skips_ignored and (self._is_ignored(path) or self._links_to_omitted(path)):
+            if skips_ignored and (self._is_ignored(path) or self._links_to_ignored(path)):
                 if path.is_file() and _is_source(path):
                     self.ignored.append(self._name(path))
                 continue
@@ -107,25 +109,25 @@ class Selection:
             elif path.is_dir():
                 yield from self._walk(path, skips_ignored, (*above, real))
 
-    def _links_to_omitted(self, path: Path) -> bool:
-        """Return True for a link to something that is ignored, or that lies in a folder that is ignored or a run's."""
+    def _links_to_ignored(self, path: Path) -> bool:
+        """Return True for a link to something that is ignored, or that lies in a folder that is ignored."""
         if not path.is_symlink():
             return False
-        return any(self._is_ignored(one) or _holds_results(one) for one in self._lineage(Path(os.path.realpath(path))))
+        return any(map(self._is_ignored, self._lineage(Path(os.path.realpath(path)))))
 
-    def _is_barred(self, path: Path) -> bool:
+    def is_barred(self, path: Path) -> bool:
         """Return True if a path, or what it links to, is outside the project, hidden, or installed."""
         if path in self._barred:
             return self._barred[path]
         if path == path.parent:
             return True
-        is_barred = self._is_barred(path.parent) or path.name.startswith(".")
-        if not is_barred and os.path.islink(path):
-            is_barred = not os.path.exists(path) or self._is_barred(Path(os.path.realpath(path)))
-        if not is_barred and os.path.isdir(path):
-            is_barred = path in self._ours or _is_environment(path)
-            self._barred[path] = is_barred
-        return is_barred
+        barred = self.is_barred(path.parent) or path.name.startswith(".")
+        if not barred and os.path.islink(path):
+            barred = not os.path.exists(path) or self.is_barred(Path(os.path.realpath(path)))
+        if not barred and os.path.isdir(path):
+            barred = path in self._ours or _is_environment(path)
+            self._barred[path] = barred
+        return barred
 
     def _is_ignored(self, path: Path) -> bool:
         """Return True if the nearest .gitignore with a pattern for a path names it."""
@@ -142,7 +144,11 @@ class Selection:
         if folder not in self._patterns:
             file = folder / ".gitignore"
             lines = file.read_text("utf-8-sig", errors="replace").splitlines() if file.is_file() else []
-            self._patterns[folder] = GitIgnoreSpec.from_lines(filter(_is_pattern, lines))
+            lines = [*filter(_is_pattern, lines)]
+            if folder in self.root.parents:  # a pattern for the whole project would leave nothing to send
+                project = f"{self.root.relative_to(folder).as_posix()}/"
+                lines = [line for line in lines if not GitIgnoreSpec.from_lines([line]).match_file(project)]
+            self._patterns[folder] = GitIgnoreSpec.from_lines(lines)
         return self._patterns[folder]
 
 

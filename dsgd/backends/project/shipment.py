@@ -7,6 +7,7 @@ import json
 import os
 import sys
 import tempfile
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
@@ -52,9 +53,9 @@ class Shipment:
         self._obstacle = obstacle
         if self._root is None and not obstacle:
             self._obstacle = "the working directory is a home or temporary folder; run this in the project's folder"
-        self._has_sources = False
+        self._began, self._has_sources = time.time(), False
         self._readers: set[Reader] = set()  # of the data sets that have been searched
-        self._files: dict[str, os.stat_result] = {}  # those in the archive
+        self._files: dict[str, int] = {}  # the sizes of those in the archive
         self._folder: tempfile.TemporaryDirectory[str] | None = None
 
     @property
@@ -114,34 +115,31 @@ class Shipment:
             yield from selection.sources()
         # A data set whose folder is the project's names its files by more than that.
         folders = (folder for folder in found.folders if not self._cwd.is_relative_to(os.path.abspath(folder)))
-        for path in chain(found.code, folders):
-            yield from selection.named(path)
         withheld = []
-        for path in found.files:
-            names = [*selection.named(path)]
-            yield from names
-            if not names and not os.path.isabs(path):
+        for path in chain(found.code, folders, found.files):
+            yield from selection.named(path)
+            if not os.path.isabs(path) and selection.is_barred(Path(os.path.abspath(path))):
                 withheld.append(path)
         if withheld:
-            others = f" and {len(withheld) - 1:,} more files" * (len(withheld) > 1)
+            others = f" and {len(withheld) - 1:,} more" * (len(withheld) > 1)
             tell(f"note: {min(withheld)}{others} {NOT_SENT}")
 
-    def _new_files(self, names: Iterable[str], root: Path) -> dict[str, os.stat_result] | None:
-        """Return the files that the archive lacks; None as soon as they would exceed its limit."""
-        new, total = dict[str, os.stat_result](), _bytes_of(self._files)
+    def _new_files(self, names: Iterable[str], root: Path) -> dict[str, int] | None:
+        """Return the sizes of the files that the archive lacks; None as soon as they would exceed its limit."""
+        new, total = dict[str, int](), sum(self._files.values())
         for name in names:
             if name not in new and name not in self._files:
-                new[name] = os.stat(root / name)
-                total += new[name].st_size
+                new[name] = os.path.getsize(root / name)
+                total += new[name]
             if total > MOST_BYTES or len(new) + len(self._files) > MOST_FILES:
                 return None
         return new
 
-    def _write(self, new: dict[str, os.stat_result], root: Path) -> None:
+    def _write(self, new: dict[str, int], root: Path) -> None:
         earlier, earlier_folder = self.archive, self._folder
         try:
             self._folder = tempfile.TemporaryDirectory(prefix="dsgd-", ignore_cleanup_errors=True)
-            changed_at = {name: status.st_mtime_ns for name, status in sorted((self._files | new).items())}
+            listing = {"inode": root.stat().st_ino, "packed_at": self._began, "files": sorted(self._files | new)}
             with ZipFile(str(self.archive), "w") as archive:
                 if earlier:
                     with ZipFile(earlier) as kept:
@@ -149,7 +147,7 @@ class Shipment:
                             archive.writestr(ZipInfo(f"{COPY}/{name}"), kept.read(f"{COPY}/{name}"))
                 for name in sorted(new):
                     archive.writestr(ZipInfo(f"{COPY}/{name}"), (root / name).read_bytes())
-                archive.writestr(ZipInfo(LISTING), json.dumps({"inode": root.stat().st_ino, "files": changed_at}))
+                archive.writestr(ZipInfo(LISTING), json.dumps(listing))
         except (OSError, UnicodeError) as error:
             raise BackendError(f"the project cannot be packed ({error}); backend.send=false sends nothing") from None
         finally:
@@ -157,16 +155,14 @@ class Shipment:
                 earlier_folder.cleanup()
         self._files |= new
         count = f"{len(new):,} {'more ' * bool(earlier)}file{'s' * (len(new) > 1)}"
-        tell(f"sending {count} of {root} to the cluster ({in_bytes(_bytes_of(new))}): {_overview(new)}")
-
-
-def _bytes_of(files: dict[str, os.stat_result]) -> int:
-    return sum(status.st_size for status in files.values())
+        tell(f"sending {count} of {root} to the cluster ({in_bytes(sum(new.values()))}): {_overview(new)}")
 
 
 def _matches(selection: Selection, pattern: str) -> Iterator[str]:
     """Yield the files of an entry of `backend.send`."""
-    paths = [pattern] if os.path.exists(pattern) else glob.iglob(pattern, recursive=True)
+    paths: Iterable[str] = [pattern]
+    if not os.path.exists(pattern):
+        paths = (path for path in glob.iglob(pattern, recursive=True) if not selection.is_result(Path(path)))
     names = chain.from_iterable(map(selection.named, paths))
     first = next(names, None)
     if first is None:

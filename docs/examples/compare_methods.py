@@ -7,11 +7,11 @@ import dsgd
 
 ALGORITHMS = ("adapt_then_combine", "qg_dsgdm", "gradient_tracking")
 ACCURACY = "test_accuracy_mean_model"
-SKEWED = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}
+NON_IID = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}
 
 
 def main(algorithms=ALGORITHMS, graphs=("ring", "exponential"), rates=(0.1, 0.3, 1.0), seeds=3, epochs=5):
-    run = dsgd.Run(task=SKEWED, n=8, batch_size=8, epochs=epochs, measure_every=10, seed=100)
+    run = dsgd.Run(task=NON_IID, n=8, batch_size=8, epochs=epochs, measure_every=10, seed=100)
     tuned = dsgd.tune(run, algorithm=[*algorithms], topology=[*graphs], lr=rates, validation=300, out="runs/methods")
     found = dsgd.sweep(tuned, seed=range(seeds), out="runs/methods").on("wan")
 

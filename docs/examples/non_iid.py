@@ -3,8 +3,6 @@
 from torch import nn
 
 import dsgd
-from dsgd.data import Dirichlet, FashionMnist
-from dsgd.training import Sgd
 
 
 def cnn() -> nn.Module:
@@ -14,6 +12,7 @@ def cnn() -> nn.Module:
 
 
 if __name__ == "__main__":
-    task, optimizer = dsgd.Task(FashionMnist(), Dirichlet(0.1)), Sgd(momentum=0.9)
+    task = {"name": "fashion_mnist", "partition": {"name": "dirichlet", "alpha": 0.1}}
+    optimizer = {"name": "sgd", "momentum": 0.9}
     run = dsgd.Run(task=task, model=cnn, topology="ring", n=8, optimizer=optimizer, lr=0.02, batch_size=32, steps=200)
     print(dsgd.equivalence(run, points=2, out="runs/non-iid"))

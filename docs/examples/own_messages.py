@@ -1,10 +1,9 @@
-"""Count the bytes of compression, of absent nodes and of two algorithms of your own, alone and in a sweep.
+"""Count the bytes of compression, churn and two custom algorithms, alone and in a sweep.
 
 python docs/examples/own_messages.py
 """
 
 from dataclasses import dataclass, field
-from functools import partial
 
 import torch
 
@@ -12,7 +11,7 @@ import dsgd
 from dsgd.ensemble import Noise
 from dsgd.gossip.compression import Compressor, Int8
 
-SKEWED = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}
+NON_IID = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.3}}
 
 
 @dataclass(frozen=True)
@@ -30,7 +29,7 @@ class Rounded:
         state, update = step.update(state, grads)
         v = state.params + update
         q = self.compressor.compress(v, Noise(step.at.step, step.rows))
-        return state.at(v.like(v.matrix + step.mix(q).matrix - q.matrix))
+        return state.at(v + step.mix(q) - q)
 
 
 @dataclass(frozen=True)
@@ -52,7 +51,7 @@ class Trimmed:
         return state.at(v.like(everyone.sort(dim=0).values[1:-1].mean(dim=0)))
 
 
-METHODS = {
+METHODS: dict = {
     "adapt_then_combine": {"algorithm": "adapt_then_combine"},
     "half absent": {"algorithm": "adapt_then_combine", "links": {"name": "participation", "probability": 0.5}},
     "choco": {"algorithm": {"name": "choco", "compressor": {"name": "top_k", "share": 0.01}}},
@@ -61,15 +60,12 @@ METHODS = {
 }
 
 
-def make(method, seed, steps):
-    settings = {"topology": "ring", "n": 8, "lr": 0.3, "batch_size": 8, "steps": steps, "measure_every": steps}
-    return dsgd.Run(task=SKEWED, seed=seed, **settings, **METHODS[method])
-
-
 def main(steps=100, seeds=3):
-    found = dsgd.sweep(dsgd.grid(partial(make, steps=steps), method=[*METHODS], seed=range(seeds)), "runs/messages")
-    for method in METHODS:
-        alone, among = dsgd.train(make(method, 0, steps)).history, found[dsgd.study.Key(method=method, seed=0)]
+    base = dsgd.Run(task=NON_IID, topology="ring", n=8, lr=0.3, batch_size=8, steps=steps, measure_every=steps)
+    for method, settings in METHODS.items():
+        run = base.with_settings(**settings)
+        alone = dsgd.train(run, seed=0).history
+        (among,) = dsgd.sweep(run, seed=range(seeds), out="runs/messages").select(seed=0).values()
         for how, (*_, row) in (("alone", alone), ("in a sweep", among)):
             measured = f"accuracy {row['test_accuracy_mean_model']:.3f}, distance {row['consensus_distance']:.3f}"
             print(f"{method:19} {how:11} {measured}, sent {row['bytes_sent'] / 1e6:.2f} MB")

@@ -23,11 +23,27 @@ USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in me
 
 
 class Diverged(FloatingPointError):
-    """Training diverged: a loss or a parameter is NaN or infinite. The message says if it grew or came suddenly.
+    """Training has diverged: a loss or a parameter is NaN or infinite.
 
-    `step` is the number of steps taken, and `history` has the evaluations until then. `node` is the node that was hit
-    first, and `indices` is the array of its mini-batch's examples, numbered as in `Result.nodes.indices`. Both are None
-    if they are unknown. `twin` names the reference model, if one has diverged.
+    The message says whether the loss grew or the value appeared suddenly. This error is a `FloatingPointError`, and not
+    a `UserError`.
+
+    Attributes:
+        step: The number of steps taken.
+        history: The evaluations until then.
+        node: The index of the node that diverged first; None if it is unknown.
+        indices: An array of the examples in that node's mini-batch, numbered as in `Result.nodes.indices`; None if they
+            are unknown.
+        twin: The name of the twin that has diverged; empty if replicas have diverged.
+
+    >>> import torch
+    >>> import dsgd
+    >>> x = torch.randn(200, 5)
+    >>> try:
+    ...     dsgd.train(model=torch.nn.Linear(5, 1), task=(x, x.mean(dim=1)), n=4, lr=100, steps=50)
+    ... except dsgd.Diverged as error:
+    ...     print(f"diverged after {error.step} steps")
+    diverged after ... steps
     """
 
     traffic: Any = None  # the ledger of the steps until then, for the run's folder
@@ -51,7 +67,20 @@ def diverged(who: str, steps: int, more: str = "", twin: str = "") -> Diverged:
 
 
 class ConfigError(UserError, ValueError):
-    """One or several wrong settings; `problems` has one line for each, a string with a `key` and a `reason`."""
+    """One or several settings are invalid, or a run folder cannot be used.
+
+    This error is a `UserError` and a `ValueError`.
+
+    Attributes:
+        problems: One string per problem, each with the attributes `key` and `reason`.
+
+    >>> import dsgd
+    >>> try:
+    ...     dsgd.load_config({"task": "digits", "batch_size": 0, "steps": 0})
+    ... except dsgd.ConfigError as error:
+    ...     print(sorted(problem.key for problem in error.problems))
+    ['batch_size', 'steps']
+    """
 
     def __init__(self, *problems: str) -> None:
         typed = (problem if isinstance(problem, Problem) else Problem(problem) for problem in problems)
@@ -85,7 +114,20 @@ def lacks_file(error: BaseException | None) -> bool:
 
 
 class GpuError(UserError, RuntimeError):
-    """CUDA has reported an error, after which the process may be unable to use its GPU."""
+    """CUDA has reported an error, after which the process may be unable to use its GPU.
+
+    This error is a `UserError` and a `RuntimeError`. To continue from the last checkpoint without GPU fast paths,
+    repeat the call in a new process with `plain=True` and `resume=True`.
+
+    Attributes:
+        __cause__: PyTorch's error.
+
+    >>> import dsgd
+    >>> try:  # doctest: +SKIP
+    ...     dsgd.train(topology="ring", n=8, device="cuda", out="runs/ring", resume=True)
+    ... except dsgd.GpuError as error:
+    ...     raise SystemExit(f"restart with plain=True: {error}")
+    """
 
 
 @contextmanager

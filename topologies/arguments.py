@@ -46,7 +46,21 @@ class Problem(str):
 
 
 class UserError(Exception):
-    """A mistake that the user can correct. The message says what was given and what is expected."""
+    """The base class of errors that you can correct, such as an invalid setting.
+
+    The message says what was given and what is expected.
+
+    Attributes:
+        key: The dotted setting or the argument that is invalid; empty if the error names none.
+        reason: The message without the key. Of several problems, `key` and `reason` describe the first.
+
+    >>> import dsgd
+    >>> try:
+    ...     dsgd.train(batch_size=0)
+    ... except dsgd.UserError as error:
+    ...     print(error.key)
+    batch_size
+    """
 
     @cached_property  # unlike a property, it lets a user's subclass assign the name
     def key(self) -> str:

@@ -48,7 +48,7 @@ def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: S
     """Read a run from a configuration file.
 
     Args:
-        path: A YAML file, or the same content as a mapping. It may be left out if `overrides` say all.
+        path: A YAML file, or the same content as a mapping. Without it, `overrides` describe the whole run.
         overrides: Changes such as "n=8" and "gradient.rho=0.1", in the syntax of the command line.
 
     Returns:
@@ -57,8 +57,12 @@ def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: S
     Raises:
         ConfigError: All problems of the configuration, one line each.
 
-    >>> load_config({"task": "digits"}, ["topology.n=8", "gradient=usam"]).gradient
-    Usam(rho=0.05)
+    >>> from pathlib import Path
+    >>> import dsgd
+    >>> _ = Path("ring.yaml").write_text("{task: digits, topology: ring, n: 8}")
+    >>> run = dsgd.load_config("ring.yaml", ["lr=0.3"])
+    >>> run.n, run.lr
+    (8, 0.3)
     """
     try:
         return load(path, overrides).run

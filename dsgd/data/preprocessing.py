@@ -29,14 +29,25 @@ INTEGER = re.compile(r"0|-?[1-9]\d{0,17}")
 
 @dataclass(frozen=True, eq=False)
 class Preprocessing:
-    """The preprocessing of a run's data, fitted to its training rows. `Result.preprocessing` returns it.
+    """The preprocessing fitted to a run's training rows, which `Result.preprocessing` returns.
 
-    Args:
+    Attributes:
         input_shape: The shape of one input of the model.
         dtype: The type of the inputs, "float32" or "float64".
-        targets: The kind of the labels, such as "classes" or "numbers".
+        targets: The label type, such as "classes" or "numbers".
         classes: The label that each output of the model stands for; empty for a regression.
-        encoding: The means, deviations, categories and fill values.
+        encoding: The means, standard deviations, categories and fill values.
+
+    >>> import dsgd
+    >>> with open("fruit.csv", "w") as file:
+    ...     print("grams,fruit", file=file)
+    ...     for i in range(20):
+    ...         print(f"{5 + i},cherry", file=file)
+    ...         print(f"{150 + i},apple", file=file)
+    >>> result = dsgd.train(task={"name": "table", "file": "fruit.csv", "y": "fruit"}, n=2, batch_size=8, steps=20)
+    >>> x = result.preprocessing.inputs({"grams": 9})
+    >>> result.preprocessing.labels(result.model()(x)).tolist()
+    ['cherry']
     """
 
     input_shape: Sequence[int]
@@ -55,7 +66,7 @@ class Preprocessing:
                 differ from the training table's.
 
         Raises:
-            InputError: A column is absent or a cell is unreadable, or dsgd has not encoded this run's inputs.
+            UserError: A column is absent or a cell is unreadable, or dsgd has not encoded this run's inputs.
         """
         import torch
 

@@ -29,27 +29,28 @@ SHAPES = ("shape", "input_shape")
 
 
 def from_torch(factory: Callable[..., nn.Module]) -> type[Model]:
-    """Turn a function that builds a torch module into a model with parameters, as a decorator.
+    """Decorate a function that builds a PyTorch module, so that `dsgd.register` accepts it as a model.
 
-    It is needed only for a model that configurations name (see `dsgd.register`). `dsgd.Run` accepts the function
-    itself.
+    You need this decorator only to select a model by name. The setting `model` accepts the function itself.
 
     Args:
         factory: A function `(shape, classes, *, ...)` that returns a module. Its keyword arguments become the model's
-            parameters, and need types.
+            settings, and need type annotations.
 
     Returns:
-        The model's class. It has two more parameters: `smooth`, True if the loss is C^4 in the parameters, and
-        `weights`, the path of a safetensors state dict with the initial weights.
+        The model's class, which has two more settings. `smooth` declares that the loss has four continuous derivatives
+        in the parameters. `weights` is the path of a safetensors state dict with the initial weights.
 
     Raises:
         ValueError: The function has other arguments, or builds an unsuitable module.
 
     >>> from torch import nn
-    >>> @from_torch
+    >>> import dsgd
+    >>> @dsgd.register("model", "net")
+    ... @dsgd.models.from_torch
     ... def net(shape, classes, *, width: int = 8):
     ...     return nn.Sequential(nn.Flatten(), nn.LazyLinear(width), nn.ReLU(), nn.Linear(width, classes))
-    >>> net(width=32).width
+    >>> dsgd.Run(model={"name": "net", "width": 32}).model.width
     32
     """
     name = getattr(factory, "__name__", type(factory).__name__)

@@ -35,15 +35,15 @@ Row = Mapping[str, Any]
 
 
 def clock(run: Run | Result | str | PathLike[str], network: Given | None = None) -> Timeline:
-    """Return the simulated seconds of a run on a network. Nothing is trained, and nothing is written.
+    """Compute a run's simulated wall-clock time on a network, without training or writing files.
 
     Args:
         run: A result, the folder of a run, finished or not, or a `Run` that need not have been trained.
-        network: A name such as "wan", a mapping with parameters, a YAML file with one, or a network. By default it is
-            the run's own, and an asynchronous run takes no other.
+        network: A name such as "wan", a mapping of parameters, a YAML file with that mapping, or a network object. The
+            default is the run's network. An asynchronous run supports no other.
 
     Returns:
-        The seconds after each step: `.at(step)` gives one, and `.seconds` all.
+        A `Timeline` with the simulated seconds after each step.
 
     Raises:
         ValueError: The network is missing or wrong. Or the run's messages depend on the training and were not recorded,

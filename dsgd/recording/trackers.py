@@ -314,21 +314,30 @@ def track(
     step: int | None = None,
     tell: Tell | None = None,
 ) -> Tracker:
-    """Log a run to an experiment tracker, as an observer: `dsgd.train(run, observers=[track("wandb", run, "runs/a")])`.
+    """Create a callback that logs a run to TensorBoard, Weights & Biases or MLflow.
 
-    `dsgd.train(run, out="runs/a", track=["wandb"])` does the same for a run that is recorded in a folder.
+    For a run with a folder, use `dsgd.train(run, out="runs/a", track=["wandb"])` instead.
 
     Args:
-        name: tensorboard, wandb or mlflow.
-        run: The run.
-        folder: The folder for the tracker's files and for the run's id at the tracker; it is created if needed.
+        name: The experiment logger: "tensorboard", "wandb" or "mlflow".
+        run: The run to log.
+        folder: The folder for the logger's files and run id. It is created if needed.
         config: The configuration to log; by default that of the run.
-        step: The step from which a run continues that was tracked in this folder before.
-        tell: Receives the message if the tracker fails later; by default that is a warning.
+        step: The step from which to continue a run that was logged in this folder before.
+        tell: A function that receives the message if the logger fails later. By default dsgd warns.
+
+    Returns:
+        A callback for `observers=`. Use it as a context manager, which closes the logger.
 
     Raises:
-        ValueError: The tracker is unknown.
-        ModuleNotFoundError: Its library is not installed.
+        ValueError: The logger is unknown.
+        ModuleNotFoundError: The logger's library is not installed.
+
+    >>> import dsgd
+    >>> from dsgd.recording import track
+    >>> run = dsgd.Run(topology="ring", n=4, steps=5)
+    >>> with track("tensorboard", run, "runs/tracked") as logger:  # doctest: +SKIP
+    ...     result = dsgd.train(run, observers=[logger])
     """
     check_tracker(name)
     path = Path(folder)

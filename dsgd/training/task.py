@@ -42,11 +42,21 @@ TASKS = DATASETS
 
 @dataclass(frozen=True)
 class Task:
-    """A data set, and the partition that gives each replica its share of the training examples.
+    """A dataset, and the partition that gives each replica its shard of the training examples.
+
+    `Run` converts its setting `task` to a `Task`, so you can pass a mapping, as below.
 
     Args:
-        data: The data set, by default `Digits`.
-        partition: The partition. By default all replicas draw from the whole training set.
+        data: The dataset, such as `(train, test)` or the result of `dsgd.data.from_torch`; by default `Digits`.
+        partition: The partition, as a name, a mapping or an object. By default all replicas sample from the whole
+            training set, unless the data come as one dataset per client.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(task={"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.1}}, n=8)
+    >>> run.task.partition.alpha
+    0.1
+    >>> len(run.task.data.load().train)
+    1437
     """
 
     data: DataSource = field(default_factory=Digits)

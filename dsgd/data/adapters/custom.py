@@ -69,32 +69,44 @@ def from_torch(
     inputs: Sequence[str] | None = None,
     pad_id: int | None = None,
 ) -> Own:
-    """Convert torch data, such as torchvision's, for a run's `task`.
+    """Convert PyTorch data to a dataset, with options such as the label type and lazy loading.
 
-    The examples are read into memory, and dsgd draws the mini-batches. Likely mistakes cause a warning.
+    If you need no option, pass `task=(train, test)`. Unless `lazy` is set, dsgd reads all examples into memory. dsgd
+    samples the mini-batches, and warns of likely mistakes in the data.
 
     Args:
         train: A Dataset, an IterableDataset, a DataLoader, any iterable of examples, or a function that returns one.
             An example is (x, y), (x1, x2, y), or a mapping of the model's arguments and "labels". x is a tensor, an
             array or a PIL image; uint8 is scaled to [0, 1], and such images get their channels first. Tokenised
             texts, mappings with "input_ids", may differ in length. Keys with text are kept as columns for partitions.
-        test: The same for the test examples.
+        test: The test data, in the same forms.
         classes: The number of classes; by default the largest label determines it.
-        labels: "classes", numbers from 0 on; "soft", a probability for each class; "numbers" to regress, of any
-            shape; "binary", any shape of 0 and 1, as in multi-label classification;
-            "positions", a class for each position or pixel,
-            -100 where none counts; "tokens", the same where every token weighs equally;
-            or "next_token" for a language model, of texts or rows of ids. By default the training labels tell.
-        tokens: True to give the model x as whole numbers. By default, whole numbers with labels for positions are.
-        limit: The most examples to read of each split, for streams without end.
-        lazy: True to read the examples when they are needed, with new draws of random transforms in every step. It
-            takes a Dataset with indices, or a DataLoader of one, whose sampler, collator and workers then count.
-        workers: With `lazy`, the number of processes that read ahead; by default the DataLoader's, or else 0.
-        inputs: The keys of a mapping that the model gets. Others with one number or text are kept as columns.
-        pad_id: The id that pads texts; by default that of their padding, of the collator, or of the model.
+        labels: The label type, by default inferred from the training labels: "classes" for class indices from 0; "soft"
+            for class probabilities; "numbers" for regression targets of any shape; "binary" for 0 and 1 in any shape,
+            as in multi-label classification; "positions" for a class per position or pixel, where `-100` is ignored;
+            "tokens" for the same with equal weight per token; "next_token" for language modelling on tokenised texts or
+            rows of ids.
+        tokens: Pass x to the model as integers. This is the default for integer inputs with a label per position.
+        limit: The maximum number of examples to read per split, as for infinite streams.
+        lazy: Load examples on demand, with new random transforms in every step. This needs a map-style Dataset, or a
+            DataLoader of one, whose sampler, collator and workers then apply.
+        workers: With `lazy`, the number of processes that prefetch; by default the DataLoader's, or else 0.
+        inputs: The keys of a mapping that the model receives. Other keys with one number or string are kept as columns.
+        pad_id: The id of the padding token; by default that of the texts' padding, of the collator, or of the model.
+
+    Returns:
+        A dataset for the setting `task`.
 
     Raises:
         ValueError: An example does not fit the others, or the splits number their classes in two ways (`class_to_idx`).
+
+    >>> import torch
+    >>> from torch.utils.data import TensorDataset
+    >>> import dsgd
+    >>> x, ratings = torch.randn(200, 5), torch.arange(200) % 5
+    >>> train, test = TensorDataset(x[:160], ratings[:160]), TensorDataset(x[160:], ratings[160:])
+    >>> data = dsgd.data.from_torch(train, test, labels="numbers")  # a regression, although the labels are integers
+    >>> result = dsgd.train(task=data, n=4, lr=0.01, steps=5)
     """
     if lazy or workers is not None:
         wishes = Wishes(lazy, workers, classes, labels, tokens, limit)
@@ -118,17 +130,38 @@ def per_replica(
     inputs: Sequence[str] | None = None,
     pad_id: int | None = None,
 ) -> Own:
-    """Convert data of which each replica has its own, of any size. The other arguments are those of `from_torch`.
+    """Convert one PyTorch dataset per client, with the options of `from_torch`.
+
+    The datasets may differ in size. If you need no option, pass `task={"Lima": (train, test), ...}`.
 
     Args:
-        trains: The training data of each replica, in any form that `from_torch` takes. A mapping names the
-            clients, and each goes to the node of its name.
-        test: The test data of all.
-        tests: Instead, the test data of each replica. The metric `accuracy` then also judges each on its own. A replica
-            whose entry is None, empty or missing from a mapping gets NaN.
+        trains: Each client's training data, in any form that `from_torch` takes. A mapping names the clients, and each
+            goes to the node of its name.
+        test: The common test data.
+        classes: The number of classes; by default the largest label determines it.
+        tests: Each client's test data, in place of `test`. The metric `accuracy` then also evaluates each replica on
+            its client's test set. A client whose entry is None, empty or missing from a mapping gets NaN.
+        labels: The label type, as in `from_torch`.
+        tokens: Pass the inputs to the model as integers, as in `from_torch`.
+        limit: The maximum number of examples to read from each dataset.
+        lazy: Load examples on demand, as in `from_torch`.
+        workers: With `lazy`, the number of processes that prefetch.
+        inputs: The keys of a mapping that the model receives, as in `from_torch`.
+        pad_id: The id of the padding token, as in `from_torch`.
+
+    Returns:
+        A dataset for the setting `task`.
 
     Raises:
         ValueError: An example does not fit the others; the message names it.
+
+    >>> import torch
+    >>> from torch.utils.data import TensorDataset
+    >>> import dsgd
+    >>> lima, oslo, test = (TensorDataset(torch.randn(size, 5), torch.arange(size) % 3) for size in (90, 60, 30))
+    >>> data = dsgd.data.per_replica({"Lima": lima, "Oslo": oslo}, test, limit=80)
+    >>> dsgd.train(task=data, n=2, steps=5).nodes.class_counts.sum(axis=1).tolist()
+    [80, 60]
     """
     if not isinstance(trains, Sequence | Mapping) or not trains:
         raise KnobError("trains", f"got {type(trains).__name__} without data sets; expected a list, one per replica")
@@ -157,27 +190,36 @@ def from_hugging_face(
     labels: Kind = "auto",
     pad_id: int | None = None,
 ) -> Own:
-    """Convert two splits of a Hugging Face data set, for a run's `task`.
+    """Convert two splits of a Hugging Face dataset, or two data frames, to a dataset.
 
-    Tokenised texts need no column names: "input_ids" and what belongs to them are found, and padded. All columns with
-    one text or number are kept for partitions. A mapping of pandas frames works too.
+    Tokenised texts need no column names: dsgd finds and pads "input_ids" and the tokenizer's other columns. All columns
+    with one string or number per example are kept for partitions.
 
     Args:
-        dataset: The data set as an object; or the folder where `save_to_disk` saved it; or a name for
-            `datasets.load_dataset`, which may download it. Of tokenised texts without a second split, a random tenth
-            is the test set.
-        x: A column of images or arrays, or several columns with one number each, or the columns that a model of
-            texts gets.
-        y: The column of classes; text labels are numbered in sorted order.
-        train: The name of the split with the training examples.
-        test: The name of the split with the test examples; "validation" or "valid" is taken if there is no "test".
+        dataset: A `DatasetDict`, a mapping of data frames or of dicts of columns, a folder from `save_to_disk`, or a
+            name for `datasets.load_dataset`, which may download it. If tokenised texts have only one split, a random
+            tenth becomes the test set.
+        x: The input column of images or arrays, several columns with one number each, or the columns that a text model
+            receives.
+        y: The label column. String labels are numbered in sorted order.
+        train: The name of the training split.
+        test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid".
         classes: The number of classes; by default the largest label determines it.
-        labels: The kind of the labels, as in `from_torch`. "next_token" needs no column of them.
-        pad_id: The id that pads texts; by default that of their padding, or of the model.
+        labels: The label type, as in `from_torch`. "next_token" needs no label column.
+        pad_id: The id of the padding token; by default that of the texts' padding, or of the model.
+
+    Returns:
+        A dataset for the setting `task`.
 
     Raises:
         ModuleNotFoundError: A name or folder is given, and datasets is not installed.
         ValueError: A split, a column or a value is missing or does not fit.
+
+    >>> import dsgd
+    >>> train = {"width": [0.2, 0.8, 0.3, 0.9], "weight": [0.1, 1.5, 0.1, 1.8], "fruit": ["cherry", "apple"] * 2}
+    >>> test = {"width": [0.1, 0.7], "weight": [0.1, 1.4], "fruit": ["cherry", "apple"]}
+    >>> data = dsgd.data.from_hugging_face({"train": train, "test": test}, x=["width", "weight"], y="fruit")
+    >>> result = dsgd.train(task=data, n=2, batch_size=2, steps=5)
     """
     named = isinstance(dataset, str | Path)
     splits = opened(dataset) if named else dataset

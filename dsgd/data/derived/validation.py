@@ -87,17 +87,24 @@ def _kind(data: DataSet) -> dict[str, object]:
 
 
 def with_validation(data: DataSource, validation: int | DataSource) -> DataSource:
-    """Return the data with a validation set beside the test set, for `validation_` columns and `keep_best`.
+    """Add a validation set to a dataset, for `keep_best` and early stopping.
+
+    If you have three PyTorch datasets, pass `task=(train, validation, test)` instead.
 
     Args:
-        data: The data set.
-        validation: The number of training examples to hold out. Or a data set whose test examples are your own
-            validation split, such as `from_torch(train, validation)`.
+        data: The dataset, such as the result of `from_torch`.
+        validation: The number of training examples to hold out. Or a dataset whose test examples become the validation
+            set, such as `from_torch(train, validation)`.
 
-    >>> from dsgd.data import Digits
-    >>> data = with_validation(Digits(), 200).load()
-    >>> len(data.train), len(data.validation), len(data.test)
+    Returns:
+        A dataset for the setting `task`. It keeps the test set, and evaluations get `validation_` columns.
+
+    >>> import dsgd
+    >>> data = dsgd.data.with_validation(dsgd.data.Digits(), 200)
+    >>> splits = data.load()
+    >>> len(splits.train), len(splits.validation), len(splits.test)
     (1237, 200, 360)
+    >>> run = dsgd.Run(task=data, keep_best="validation_loss_mean_model")
     """
     if isinstance(validation, Integral) and not isinstance(validation, bool):
         return Validated(data, int(validation))

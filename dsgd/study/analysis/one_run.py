@@ -30,28 +30,36 @@ def load(
     plugins: str | Path | Sequence[str | Path] = (),
     **settings: Any,
 ) -> Result:
-    """Return the result of a finished run, however it was trained. Only the code that you name here runs.
+    """Load the result of a finished run from its folder.
 
-    `dsgd.load("runs/graphs", model=Net, topology="ring", seed=0).model()` is the trained model of one run of a sweep.
+    The run may come from Python or the command line. dsgd executes only the custom code that you pass here. Settings
+    select one run of a sweep, as in `dsgd.load("runs/graphs", model=Net, topology="ring", seed=0)`.
 
     Args:
         folder: The folder of a run, a sweep or an equivalence.
-        run: The whole run, in place of the arguments below. It must have the model and the data that were trained.
-            If it has a network, the measurements get that network's seconds.
+        run: The whole run, in place of `model`, `task`, `loss` and `plugins`. It must have the model and the data that
+            were trained. If it has a network, the history gets that network's simulated wall-clock time.
         model: A custom model, for `Result.model`: its class, a function that builds it, a module, or "FILE.py:NAME".
             It needs the trained parameters' names and shapes. Arguments that were settings of a command are filled in.
-        task: Custom data, for `Result.measure` and `Result.probe`: anything that `Run` takes, or "FILE.py:NAME". The
-            name of a data set selects among the runs of a sweep.
-        data: Another name for custom data.
-        loss: A custom loss for `Result.measure` and `Result.probe`, likewise.
+        task: Custom data, for `Result.measure` and `Result.probe`: anything that `Run` takes, or "FILE.py:NAME". A
+            dataset's name selects among the runs of a sweep.
+        data: An alias of `task` for custom data.
+        loss: A custom loss, for `Result.measure` and `Result.probe`: anything that `Run` takes, or "FILE.py:NAME".
         plugins: The files of `--plugin`. Their components stay registered, as after an import.
         settings: The settings that select one run of many, as for `Results.select`.
 
     Returns:
-        The trained replicas and the measurements, as `dsgd.train` returns them. A diverged run has no replicas.
+        A `Result`, as `dsgd.train` returns it. The result of a diverged run has no replicas.
 
     Raises:
         ConfigError: The folder holds no finished run with these settings, or several; or it does not fit `run`.
+
+    >>> import dsgd
+    >>> _ = dsgd.train(task="digits", topology="ring", n=4, steps=5, out="runs/ring")
+    >>> result = dsgd.load("runs/ring")
+    >>> result.history[-1]["step"]
+    5
+    >>> model = result.model()
     """
     path = Path(folder)
     is_name = isinstance(task, str) and ".py" not in task

@@ -33,12 +33,19 @@ MOST_KEPT = 64  # mixing matrices of a period, and steps whose transfers are pre
 
 @dataclass(frozen=True, eq=False)
 class Timeline:
-    """The simulated seconds of a run on a network.
+    """The simulated wall-clock time and the traffic after each step, which `dsgd.clock` returns.
 
-    Args:
-        seconds: The second at which the last node has ended so many steps, for 0 to T steps (T + 1,).
-        bytes_sent: The bytes that all nodes have sent until then (T + 1,).
-        network: The network.
+    Attributes:
+        seconds: The time at which the last node has finished t steps, for t from 0 to T, shape (T + 1,).
+        bytes_sent: The bytes that all nodes have sent in these t steps, shape (T + 1,).
+        network: The simulated network.
+        steps: The number of steps T.
+
+    >>> import dsgd
+    >>> timeline = dsgd.clock(dsgd.Run(topology="ring", n=8, steps=100), "wan")
+    >>> timeline.seconds.shape
+    (101,)
+    >>> seconds_per_step = timeline.at(100) / 100
     """
 
     seconds: np.ndarray
@@ -50,7 +57,11 @@ class Timeline:
         return len(self.seconds) - 1
 
     def at(self, step: int) -> float:
-        """Return the simulated seconds after so many steps."""
+        """Return the simulated seconds after a number of steps.
+
+        Args:
+            step: The number of steps, from 0 to `steps`.
+        """
         if not (isinstance(step, Integral) and 0 <= step <= self.steps):
             raise bad_value("step", step, f"a whole number from 0 to {self.steps}")
         return float(self.seconds[step])

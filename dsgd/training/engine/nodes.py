@@ -42,17 +42,26 @@ MOST_COUNTS = 2**24  # shards times classes; a vocabulary on thousands of nodes 
 
 @dataclass(frozen=True, eq=False, repr=False)
 class Nodes:
-    """The n nodes at the end of a run, as NumPy arrays. Entry i belongs to node i and to `result.model(replica=i)`.
+    """Each node's final accuracy, loss and shard, which `Result.nodes` returns.
 
-    Args:
+    The numbers are NumPy arrays. Entry i belongs to node i and to `result.model(replica=i)`.
+
+    Attributes:
         accuracy: The accuracy on the test set, (n,). NaN for a node that is not counted, and in a regression.
         loss: The loss on the test set, (n,). NaN for a node that is not counted.
         own_accuracy: The accuracy on the node's own test examples, (n,). NaN if it has none.
         own_loss: The loss on those examples, (n,).
         indices: For each node, the ascending indices of its examples in your training data; for a table, its rows.
-        class_counts: The training labels of each class, (n, classes); None if the labels are no classes.
-        counted: False for Byzantine nodes, nodes in quarantine and nodes that have left for good, (n,).
+        class_counts: The number of training labels per node and class, (n, classes); None for a task without classes.
+        counted: False for Byzantine nodes, nodes in quarantine and nodes that have left permanently, (n,).
         names: Each node's name, from the graph, the clients or the network's files; without any, its index as text.
+
+    >>> import dsgd
+    >>> nodes = dsgd.train(task={"name": "digits", "partition": "dirichlet"}, n=4, steps=5).nodes
+    >>> nodes.accuracy.shape, nodes.class_counts.shape
+    ((4,), (4, 10))
+    >>> worst_shard = nodes.indices[nodes.accuracy.argmin()]
+    >>> frame = nodes.to_dataframe()  # doctest: +SKIP
     """
 
     accuracy: np.ndarray

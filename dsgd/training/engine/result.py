@@ -56,14 +56,21 @@ INTERNAL = {"internal": True}  # fields that the API reference leaves out
 
 @dataclass(frozen=True, repr=False)
 class Best:
-    """The replicas at the measurement where the run's `keep_best` column was best, the earliest of equal ones.
+    """The replicas at a run's best evaluation, which `Result.best` returns.
 
-    Args:
-        step: The steps that had been taken.
-        row: All values of that measurement. Its `epsilon` does not cover the choice of the step: report
+    The setting `keep_best` names the column to compare. Of equal values, the earliest counts.
+
+    Attributes:
+        step: The number of steps taken until that evaluation.
+        row: The metrics of that evaluation. Its `epsilon` does not cover the choice of the step, so report
             `Result.full_length_epsilon`.
         params: The replicas' parameters and changing buffers by name, tensors (n, ...) on the CPU.
         run: The run; None if it is unknown.
+
+    >>> import dsgd
+    >>> data = dsgd.data.with_validation(dsgd.data.Digits(), 200)
+    >>> best = dsgd.train(task=data, n=4, steps=4, measure_every=2, keep_best="validation_loss_mean_model").best
+    >>> model, accuracy = best.model(), best.row["test_accuracy_mean_model"]
     """
 
     step: int
@@ -73,7 +80,11 @@ class Best:
     model_record: ModelRecord | None = field(default=None, compare=False, metadata=INTERNAL)
 
     def model(self, replica: int | str | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
-        """Return the model of this step as a torch module in evaluation mode: a replica, or by default their mean."""
+        """Return the model of this step as a PyTorch module in evaluation mode.
+
+        Args:
+            replica: A replica's index, or its node's name. The default is the averaged model of the honest replicas.
+        """
         if isinstance(replica, str):
             replica = node_index(node_names(_known(self.run)), replica)
         return trained_module(_known(self.run), self.params, replica, self.step, self.model_record)
@@ -92,31 +103,39 @@ def _known(run: Run | None) -> Run:
 
 @dataclass(frozen=True, repr=False)
 class Result:
-    """The outcome of a run. Printed, it shows the kept model with `keep_best`, and else the last measurement.
+    """The trained replicas and the evaluations of a run, which `dsgd.train` and `dsgd.load` return.
 
-    Args:
+    A printed result shows the last evaluation, or with `keep_best` the best one.
+
+    Attributes:
+        history: One dict of metrics per evaluation, with its `step`.
         params: The replicas' parameters by name, tensors of shape (n, ...), with buffers that training changes, such as
             running statistics. The parameters are in the module's order, and the buffers follow.
-        history: The measurements, one dict for each, with their `step`.
-        seconds: The training time.
-        data_sha256: The hash of the data set.
-        bytes_crossed: The bytes sent between workers; 0 for a run in one process.
-        dropped: The number of messages that arrived too late.
-        places: The number of workers at the end.
-        run: The run; None for a folder that was loaded without its custom code.
-        kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
-            it for one replica after another, `vmapped` for fused blocks, other names for all at once.
-        check: The findings of the check of your own module against a plain loop, with a `sentence`; else None.
-        data: One line on the data that were read: rows, inputs, classes and shares. Empty for a folder of dsgd 0.2.
-        best_step: The step of `best`; None if the run keeps none.
-        best_params: The replicas of `best`.
-        traffic: The messages of each step, which `dsgd.clock` reads; None for a folder of dsgd 0.2.
-        folder: The folder from which it was read, if any.
-        stopped_early: The reason why the run ended before its last step; empty if it did not.
-        execution: The execution path in words: the size of the fused blocks, or the reason against them. Empty for a
-            folder of dsgd 0.4 or earlier.
         twin_params: The twins' parameters (1, ...) on the CPU, named `TWIN/params/NAME`, and their flattened buffers
             `TWIN/statistics`. Empty for a folder of dsgd 0.4 or earlier.
+        run: The run; None for a folder that was loaded without its custom code.
+        folder: The folder from which the result was read, if any.
+        seconds: The real training time. Simulated wall-clock time is the column `simulated_seconds` of `history`.
+        stopped_early: The reason why the run ended before its last step; empty if it did not.
+        data: One line that describes the data: rows, inputs, classes and shards. Empty for a folder of dsgd 0.2.
+        data_sha256: The hash of the dataset.
+        execution: The execution path in words: the size of the fused blocks, or the reason against them. Empty for a
+            folder of dsgd 0.4 or earlier.
+        kernels: How gradients were computed: `plain` by the module itself as in a PyTorch loop, `in_turn` by copies of
+            it for one replica after another, `vmapped` for fused blocks, other names for all at once.
+        check: The comparison of a custom module with a plain PyTorch loop, summarized in its `sentence`; else None.
+        places: The number of workers at the end.
+        bytes_crossed: The bytes sent between workers; 0 for a run in one process.
+        dropped: The number of messages that missed `backend.straggler_timeout`.
+        traffic: The messages of each step, which `dsgd.clock` reads; None for a folder of dsgd 0.2.
+
+    >>> import dsgd
+    >>> result = dsgd.train(task="digits", topology="ring", n=4, steps=4, measure_every=2)
+    >>> [row["step"] for row in result.history]
+    [0, 2, 4]
+    >>> averaged, first = result.model(), result.model(replica=0)
+    >>> figure = result.plot("train_loss", "test_accuracy")
+    >>> frame = result.to_dataframe()  # doctest: +SKIP
     """
 
     params: dict[str, Tensor]
@@ -154,7 +173,7 @@ class Result:
 
     @property
     def best(self) -> Best | Any:  # with None in place of Any, every use would need a check
-        """Return the step, the row and the models of the best measurement; None for a run without `keep_best`."""
+        """Return the step, the metrics and the models of the best evaluation; None without `keep_best`."""
         if self.best_step is None:
             return None
         row = next((row for row in self.history if row["step"] == self.best_step), {})
@@ -185,10 +204,10 @@ class Result:
         return [*map(str, diagnose(self.history, config))]
 
     def model(self, replica: int | str | None = None) -> Any:  # the user's class, whose attributes `nn.Module` hides
-        """Return the trained model as a torch module in evaluation mode, on the device of `params`.
+        """Return the trained model as a PyTorch module in evaluation mode, on the device of `params`.
 
         Args:
-            replica: The index of a replica, or its node's name; by default the mean of all honest replicas.
+            replica: A replica's index, or its node's name. The default is the averaged model of the honest replicas.
         """
         if isinstance(replica, str):
             replica = node_index(self._node_names, replica)
@@ -204,11 +223,6 @@ class Result:
 
         A run's folder has all of these, so they need neither your model nor your data. If the run has not evaluated
         its replicas, they are evaluated now.
-
-        >>> import dsgd
-        >>> nodes = dsgd.train(dsgd.Run(n=4, steps=5)).nodes
-        >>> nodes.accuracy.shape, nodes.class_counts.shape
-        ((4,), (4, 10))
         """
         steps = self._steps()
         data = read_node_data(self.folder) if self.folder else None
@@ -235,16 +249,16 @@ class Result:
     def mixing_matrix(self, step: int = 0) -> np.ndarray:
         """Return the mixing matrix W (n, n) of a step: node i gave the weight W[i, j] to the message of node j.
 
-        It includes link failures, absent nodes, and repeated or partial gossip. A local step has the identity.
+        W includes link failures, churn, and repeated or partial gossip. In a local step, W is the identity.
 
         Args:
-            step: The number of the step, from 0 on.
+            step: The step, counted from 0.
 
         Raises:
             ValueError: The run has no such step, or no known matrix describes its gossip, as with robust aggregation.
 
         >>> import dsgd
-        >>> dsgd.train(dsgd.Run(topology="complete", n=2, steps=1)).mixing_matrix(0).tolist()
+        >>> dsgd.train(topology="complete", n=2, steps=1).mixing_matrix(0).tolist()
         [[0.5, 0.5], [0.5, 0.5]]
         """
         if not isinstance(step, Integral) or not 0 <= step < self._steps():
@@ -269,18 +283,21 @@ class Result:
         device: str | torch.device | None = None,
         **parameters: Any,
     ) -> dict[str, Any]:
-        """Measure the trained replicas, and return the metric's columns. The twins are left out.
+        """Evaluate a metric on the trained replicas, without the twins.
 
         Args:
-            metric: The name of a metric, a metric, or a function of the averaged model's module, as in `metrics`.
+            metric: A metric's name, a metric, or a function of the averaged model, as in the setting `metrics`.
             device: The torch device to compute on, such as "cuda"; by default that of `params`.
             parameters: The parameters of a metric that is given by name.
 
+        Returns:
+            A dict of the metric's columns.
+
         Raises:
-            ValueError: The metric is unknown, does not fit the run, or needs more of the training than its replicas.
+            ValueError: The metric is unknown, does not fit the run, or needs training state other than the replicas.
 
         >>> import dsgd
-        >>> result = dsgd.train(dsgd.Run(n=4, steps=5))
+        >>> result = dsgd.train(n=4, steps=5)
         >>> result.measure("curvature", examples=32, probes=0)["lambda_max"] > 0
         True
         """
@@ -306,19 +323,21 @@ class Result:
         Args:
             examples: The number of training examples in the loss.
             draws: The number of independent estimates where the comparison is sampled.
-            own_shards: Where replicas have data of their own, take each replica's gradient on its own examples.
-            smooth: True or False says if the loss is C^4. By default it is, if the model says so or one pass has no
-                kinks.
-            orders: Also scale the spread down, and fit the orders. That takes about a hundred times the gradients.
-            pairs: The number of antithetic draws at each scale of the orders, for a loss that is not smooth.
-            progress: Is called with the number of gradients that are taken, and of those that are expected in all.
+            own_shards: If the data are partitioned, compute each replica's gradient on its shard.
+            smooth: True if the loss has four continuous derivatives. By default it counts as smooth if the model
+                declares so, or if a forward pass has no non-smooth operation such as ReLU.
+            orders: Also scale down the replicas' deviations from their mean, and fit the scaling exponents. This takes
+                about a hundred times as many gradients.
+            pairs: The number of antithetic draws at each scale of `orders`, for a non-smooth loss.
+            progress: A callback that receives the number of gradients computed so far, and the expected total.
             shrink: Also report the fraction explained with the deviations divided by 2, 4 and 16.
             device: The torch device to compute on, such as "cuda"; by default that of `params`.
 
         Returns:
-            The columns of the metric `explained` without their prefix: `share`, `ratio` and others. `left_out` names
-            what the run's steps have beside the compared gradients, such as clipping. With `orders` there are also
-            `slopes`, and under `orders` all that `dsgd.probe` returns.
+            A dict of the columns of the metric `explained`, such as `ratio`, without their prefix. `share` is the
+            fraction explained, and `kinks` names the non-smooth operations. `left_out` names what the comparison
+            ignores, such as clipping. With `orders=True`, `slopes` has the scaling exponents, and `orders` has all that
+            `dsgd.probe` returns.
 
         Raises:
             ValueError: There is one replica, or all are equal up to rounding.
@@ -331,19 +350,20 @@ class Result:
             return probe_saved(run, snapshot, metric, scaled, progress)
 
     def to_target(self, column: str, value: float | str) -> Arrival:
-        """Return the steps, bytes and simulated seconds at the first measurement that reaches a target.
+        """Return the `steps`, `bytes` and simulated `seconds` until the first evaluation that reaches a target.
 
-        They are lower limits if the run has not reached it. The seconds need a run with a `network`.
+        Each has a `value`, which is a lower bound if the run has not reached the target; `exact` is then False. The
+        seconds need a run with a `network`.
 
         Args:
-            column: A measured column. Its name says whether higher or lower is better.
-            value: The value to reach; a text such as ">= 3" gives the direction too.
+            column: A column of `history`. Its name implies whether higher or lower is better.
+            value: The target. A string such as `">= 3"` also gives the direction.
 
         Raises:
-            InputError: The run has not measured the column, the value is impossible, or the direction is unknown.
+            UserError: The history lacks the column, the target is invalid, or the direction is unknown.
 
         >>> import dsgd
-        >>> dsgd.train(dsgd.Run(n=4, steps=5)).to_target("test_accuracy_mean_model", 0.99).steps
+        >>> dsgd.train(n=4, steps=5).to_target("test_accuracy_mean_model", 0.99).steps
         Cost(value=5.0, exact=False)
         """
         return target_of(column, value, [self.history]).arrival(self.history)
@@ -370,12 +390,15 @@ class Result:
         return frame.drop(columns=["run", "diverged"])
 
     def plot(self, *columns: str, ax: Plotted | None = None, **options: Any) -> Plotted:
-        """Plot columns side by side, by default the test accuracy or else the run's metrics, and return the figure.
+        """Plot columns of `history` side by side, by default the test accuracy or else the run's metrics.
 
         Args:
             *columns: The columns, such as "train_loss", or "replica_test_accuracies" for a curve per node.
-            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
-            **options: Those of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel.
+            **options: The options of `Results.plot`, such as `x="epoch"` and `out="curves.pdf"`.
+
+        Returns:
+            The matplotlib figure, or `ax` if you pass it.
         """
         from dsgd.study.analysis.figure import plot
         from dsgd.study.analysis.keys import Key

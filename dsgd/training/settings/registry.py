@@ -84,22 +84,31 @@ def name_of(part: object) -> str:
 
 
 def register(kind: str, name: str) -> Callable[[Part], Part]:
-    """Give a part of your own a name that configurations and `dsgd.Run` can use, as a decorator.
+    """Register a custom component under a name that settings and configuration files can use.
 
-    `@dsgd.register("gradient", "sign")` above a class makes `gradient=sign` possible. A part that is registered again
-    replaces its earlier version.
+    A graph is a function `(n, *, ...)` that returns a networkx graph. A weight rule is a function from such a graph to
+    a sparse matrix. Every other component is a frozen dataclass whose fields are its parameters. Registering a
+    component again replaces its earlier version.
 
     Args:
         kind: graph, weights, schedule, gradient, source, algorithm, gossip, compressor, links, attack, aggregation,
-            network, model, loss, task, partition, augmentation, optimizer, learning_rate, pretraining or metric. A
-            graph is a function `(n, *, ...)` that returns a networkx graph, and a weight rule a function of such a
-            graph that returns a sparse matrix. Every other part is a frozen dataclass whose fields are its
-            parameters.
+            network, model, loss, task, partition, augmentation, optimizer, learning_rate, pretraining or metric.
         name: The new name: letters, digits and underscores.
 
+    Returns:
+        A decorator that registers a class or function, and returns it unchanged.
+
     Raises:
-        ValueError: The name belongs to dsgd or to a part from another file, or the part lacks a method that its kind
-            needs.
+        ValueError: The name is reserved by dsgd or belongs to a component from another file, or the component lacks a
+            method that its kind needs.
+
+    >>> import networkx as nx
+    >>> import dsgd
+    >>> @dsgd.register("graph", "wheel")
+    ... def wheel(n):
+    ...     return nx.wheel_graph(n)
+    >>> dsgd.Run(topology="wheel", n=9).n
+    9
     """
     if kind not in KINDS:
         raise InputError(f"kind: got {kind!r}; expected one of {', '.join(KINDS)}")

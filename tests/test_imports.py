@@ -36,6 +36,7 @@ LIGHT = {  # code -> what it must not load
     "import dsgd": HEAVY | {"networkx", "numpy"},
     "import dsgd.cli": HEAVY | {"networkx", "numpy"},
     "import dsgd.backends": HEAVY | {"yaml"},
+    "import dsgd.backends.project.references": {"ray"},
     "import dsgd.study, dsgd.storage.run_folder, dsgd.reports.plots, dsgd.study.report, dsgd.statistics": HEAVY
     | {"scipy", "networkx"},
     ROOMS: HEAVY | {"pydantic"},

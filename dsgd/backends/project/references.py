@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -26,7 +27,6 @@ LONGEST_PATH = 1024
 OUTPUTS = re.compile(
     r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|path|folder|root|$)", re.I
 )
-CloudPickler: Any = import_module("ray.cloudpickle").CloudPickler
 
 
 @dataclass
@@ -44,7 +44,7 @@ def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> Referen
 
     The data sets of the `known` readers are left out, and new readers are added there.
     """
-    walk = _Walk(known)
+    walk = _create_walk(known)
     walk.dump((carried(), runs))
     found = walk.found
     found.has_code |= bool(carried())
@@ -58,8 +58,14 @@ def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> Referen
     return found
 
 
-class _Walk(CloudPickler):  # type: ignore[misc]  # Ray's copy of cloudpickle has no types
-    """A pickler that writes nothing, and notes what it meets."""
+def _create_walk(known: set[Reader]) -> _Walk:
+    """Return a walk on top of Ray's cloudpickle, which is imported here so that this module needs no Ray."""
+    cloud_pickler = import_module("ray.cloudpickle").CloudPickler
+    return type("CloudWalk", (_Walk, cloud_pickler), {})(known)
+
+
+class _Walk(pickle.Pickler):
+    """A pickler that writes nothing, and notes what it meets. `_create_walk` completes it."""
 
     def __init__(self, known: set[Reader]) -> None:
         super().__init__(SimpleNamespace(write=lambda data: None))

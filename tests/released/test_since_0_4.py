@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import runpy
 import shutil
 from pathlib import Path
@@ -18,7 +17,8 @@ from tests.released.test_since_0_2 import check_printed, named
 from tests.released.test_since_0_3 import check_resumed, check_row, events_of_runs, read_json, read_lines
 
 HERE = Path(__file__).parent
-RELEASES = sorted(path.parent for path in HERE.glob("*/digests.json"))
+RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/final_state"))
+WITH_DIGESTS = sorted(path.parent for path in HERE.glob("*/digests.json"))
 EXTRAS = {"privacy": "opacus", "data_frame": "pandas"}
 TUNE = "tune task=digits n=2 batch_size=4 model.widths=[2] steps=4 dtype=float64 lr=0.1,0.2 seed=0 --widen 0"
 
@@ -59,6 +59,7 @@ def check_final_rows(sweep):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("release", WITH_DIGESTS, ids=lambda path: path.name)
 def test_user_code_that_names_an_offered_object_keeps_its_digest(release):
     digest_of_user_code = runpy.run_path(str(release / "digests.py"))["digest_of_user_code"]
     then = read_json(release / "digests.json")

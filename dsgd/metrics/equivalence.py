@@ -44,28 +44,37 @@ def probe(
     block: int = 32,
     seed: int = 0,
 ) -> dict[str, Any]:
-    """Compare D-SGD's mean gradient at some replicas with that of average-direction SAM, in float64.
+    """Compare D-SGD's mean gradient with average-direction SAM's, for any loss and any replicas.
+
+    Let w be the averaged model, Xi the replica covariance, and g and H the gradient and Hessian at w. D-SGD's gradient
+    G_D is the mean of the replicas' gradients, and SAM's gradient G_A is the mean gradient over N(w, Xi). All are
+    computed in float64. For a trained run, use `Result.probe`.
 
     Args:
-        loss: Maps one replica's parameters, a dict of tensors, to a scalar. It must work in float64.
-        stacked: The parameters of n >= 2 replicas, tensors of shape (n, ...). Running statistics among them are held at
-            their mean.
-        smooth: False for ReLU or max-pooling. The mean over N(0, Xi) is then sampled instead of computed by a cubature.
-        local_losses: The replicas' own losses if these differ; `loss` is then their mean.
-        pairs: The number of antithetic draws for a loss that is not smooth.
-        block: The number of points that are differentiated at once, which limits the memory.
-        seed: The seed of the draws.
+        loss: A function from one replica's parameters, a dict of tensors, to a scalar tensor. It must work in float64.
+        stacked: The parameters of two or more replicas, as a dict of tensors of shape (n, ...). Batch normalization's
+            running statistics among them are held at their mean.
+        smooth: False for a non-smooth loss, as with ReLU or max-pooling. G_A is then sampled instead of computed by a
+            cubature.
+        local_losses: One loss per replica, as with non-IID data. `loss` must then be their mean.
+        pairs: The number of antithetic pairs of samples for a non-smooth loss.
+        block: The number of gradients that are computed at once, which limits the memory.
+        seed: The seed of the samples.
 
     Returns:
-        A dict with correction |G_A - g|, residual |G_D - G_A|, ratio residual / correction, cosine,
-        symmetrised_residual, half_trace_h_xi and trace_xi at the replicas' own distance (s = 1); limit_ratio and
-        limit_cosine at the smallest s above rounding; `slopes` over s, the estimator, and the curves.
-        `dsgd.metrics.gradient_comparison` defines the quantities. Unavailable values are None.
+        A dict, in which unavailable values are None. `correction` is |G_A - g|, and `residual` is |G_D - G_A|. `ratio`
+        is residual / correction, which is near 0 if D-SGD and SAM agree. `cosine` is that between G_D - g and G_A - g.
+        `symmetrised_residual` is the residual with G_D averaged over both signs of the replicas' deviations.
+        `trace_xi`, `half_trace_h_xi` and `rank` are tr(Xi), tr(H Xi)/2 and the rank of Xi. `estimator` names the method
+        for G_A. `curves` repeats the comparison with the deviations multiplied by each of the `scales`, and `slopes`
+        has the curves' scaling exponents. `limit_ratio` and `limit_cosine` are the values at the smallest scale above
+        rounding error.
 
-    >>> import dsgd, torch
+    >>> import torch
+    >>> import dsgd
     >>> stacked = {"w": torch.tensor([[1.0, 0.0], [0.0, 1.0], [-1.0, -4.0]])}
-    >>> found = dsgd.probe(lambda p: (p["w"] ** 3).sum(), stacked)  # of a cubic the two gradients are equal
-    >>> found["correction"] > 1, found["residual"] < 1e-12
+    >>> found = dsgd.probe(lambda params: (params["w"] ** 3).sum(), stacked)
+    >>> found["correction"] > 1, found["residual"] < 1e-12  # G_D equals G_A for a cubic loss
     (True, True)
     """
     import torch

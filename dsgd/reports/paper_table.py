@@ -67,31 +67,40 @@ class Entry:
 
 @dataclass(frozen=True)
 class PaperTable:
-    """A table of results, as `Results.tabulate` returns it. Printed, it is aligned text.
+    """A table from `Results.tabulate`, which prints as text and exports to LaTeX, Markdown or CSV.
 
-    Args:
-        heads: The head of each column, from its top line to its last one; all have as many lines.
-        entries: The cells, row by row.
-        notes: Sentences that say what the numbers are, for a caption.
-        spread: The name of the number after ±, for the heads of a CSV file.
-        compared: The cells among which a bold one is the best; empty without bold.
-        texts: The texts that labels can replace.
-        costs: For each cell and target, its settings and the medians as plain values.
-        constant: The indices of the columns with a setting that all runs share. LaTeX has a note in their place.
-        far_seeds: A warning for each seed that a cell names as far from the others.
-        symptoms: The names of the symptoms in the cells with a dagger.
+    Attributes:
+        columns: The header of each column.
+        rows: The cells as they are printed, row by row.
+        notes: Sentences that explain the numbers, for a caption.
+
+    >>> import dsgd
+    >>> results = dsgd.sweep(n=[4, 8], batch_size=8, steps=2, out="runs/sizes")
+    >>> table = results.tabulate(rows="n", percent=True)
+    >>> table.columns
+    ['n', 'test accuracy (%)']
+    >>> table.save("accuracy.tex")
     """
 
     heads: Sequence[tuple[str, ...]]
+    """The head of each column, from its top line to its last one; all have as many lines."""
     entries: Sequence[Sequence[Entry]]
+    """The cells, row by row."""
     notes: Sequence[str] = ()
     spread: str = ""
+    """The name of the number after ±, for the heads of a CSV file."""
     compared: str = ""
+    """The cells among which a bold one is the best; empty without bold."""
     texts: Sequence[str] = ()
+    """The texts that labels can replace."""
     costs: Sequence[Mapping[str, Any]] = ()
+    """For each cell and target, its settings and the medians as plain values."""
     constant: Sequence[int] = ()
+    """The indices of the columns with a setting that all runs share. LaTeX has a note in their place."""
     far_seeds: Sequence[str] = ()
+    """A warning for each seed that a cell names as far from the others."""
     symptoms: Sequence[str] = ()
+    """The names of the symptoms in the cells with a dagger."""
 
     @property
     def columns(self) -> list[str]:
@@ -106,7 +115,7 @@ class PaperTable:
         ]
 
     def latex(self) -> str:
-        """Return a tabular for the package booktabs, with the notes as comments above it."""
+        """Return a LaTeX `tabular` for the booktabs package, with the notes as comments above it."""
         if self.constant:
             kept = [i for i in range(len(self.heads)) if i not in self.constant]
             shared = [
@@ -135,7 +144,7 @@ class PaperTable:
         return "\n".join([*lines, "", plain(" ".join(self._notes("Bold"))), ""])
 
     def csv(self) -> str:
-        """Return CSV with numbers that are not rounded. Those after ±, and remarks, have columns of their own."""
+        """Return CSV text with unrounded numbers. Remarks and the numbers after ± get separate columns."""
         columns: list[list[object]] = []
         flags: list[list[object]] = []  # last, so that a warning moves no other column
         for head, entries in zip(self.columns, zip(*self.entries, strict=True), strict=True):
@@ -151,7 +160,14 @@ class PaperTable:
         return csv_text(zip(*columns, *flags, strict=True))
 
     def save(self, path: str | Path) -> None:
-        """Write a .tex, .md or .csv file. Raise InputError for another ending."""
+        """Write the table in the format that the file's extension names.
+
+        Args:
+            path: A .tex, .md or .csv file.
+
+        Raises:
+            InputError: The file has another extension.
+        """
         check_ending(file := Path(path), ENDINGS)
         write_atomically(file, {".tex": self.latex, ".md": self.markdown, ".csv": self.csv}[file.suffix.lower()]())
 

@@ -78,27 +78,36 @@ def plot_landscapes(
     ax: Plotted | None = None,
     **loading: Any,
 ) -> Plotted:
-    """Draw the loss landscapes of finished runs and their twins on shared levels and axes, as `dsgd landscape` does.
+    """Plot the loss landscapes of finished runs and their twins, as `dsgd landscape` does.
+
+    All panels share their axes and contour levels.
 
     Args:
-        runs: A result or a folder, a list of them, or a mapping from their titles to them. The results of `dsgd.sweep`
-            and `dsgd.equivalence`, or their folders, stand for the first seed of each setting.
-        out: A .pdf, .svg or .png file for the figure.
-        kind: The directions: random, eigenvectors or replicas.
-        surface: Draw surfaces in place of contours.
-        points: The number of points along each direction.
-        reach: The largest coordinate. The default depends on the kind, and is the same for all models.
+        runs: A result or a folder, a list of them, or a mapping from titles to them. For a sweep or an equivalence,
+            dsgd draws the first seed of each setting. An equivalence must have been run with `out`.
+        out: A PDF, SVG or PNG file to write.
+        kind: The plane: "random" (filter-normalized directions), "eigenvectors" (the Hessian's top two, to compare
+            sharpness) or "replicas" (the directions in which the replicas differ most).
+        surface: Draw surfaces instead of contours.
+        points: The number of grid points along each direction.
+        reach: The largest coordinate along each direction. The default depends on `kind`, and is the same for all
+            models.
         examples: The number of training examples in the loss.
-        twins: The names of the twins to draw. By default all; of an equivalence, the fair twin and the SAM twin.
-        width: Inches of the whole figure.
-        labels: Other texts for the names of runs and models.
+        twins: The names of the twins to draw; "sam" stands for the SAM twin. The default is all twins, or for an
+            equivalence, the fair twin and the SAM twin.
+        width: The figure's width in inches.
+        labels: Replacements for the names of runs and models, such as `{"ring": "Ring"}`.
         device: The torch device to compute on, such as "cuda".
-        ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
-        loading: The arguments of `dsgd.load` for folders: `model`, `data`, `loss`, `plugins`, and settings that select
-            runs, such as `seed=1`.
+        ax: Matplotlib axes to draw on, or a sequence with one per panel.
+        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `data`, `loss`
+            and `plugins` of `dsgd.load`.
 
     Returns:
-        The matplotlib figure. `result.measure("landscape")` gives the numbers of one run.
+        The matplotlib figure, or `ax` if it was given. `result.measure("landscape")` gives one run's numbers.
+
+    >>> import dsgd
+    >>> runs = {name: dsgd.train(topology=name, n=4, steps=2) for name in ("ring", "star")}
+    >>> figure = dsgd.plot_landscapes(runs, out="landscapes.pdf", points=5, examples=32)
     """
     metric = Landscape(kind, points=points, reach=reach, examples=examples)
     _check_out(out)
@@ -122,13 +131,30 @@ def plot_spectra(
     ax: Plotted | None = None,
     **loading: Any,
 ) -> Plotted:
-    """Draw the spectral densities of the Hessians of finished runs and their twins, as `dsgd spectrum` does.
+    """Plot the Hessian's spectral density for finished runs and their twins, as `dsgd spectrum` does.
 
-    `products` are the Lanczos steps for each of the random `probes`. The other arguments are those of
-    `dsgd.plot_landscapes`.
+    Args:
+        runs: A result or a folder, a list of them, or a mapping from titles to them. For a sweep or an equivalence,
+            dsgd draws the first seed of each setting. An equivalence must have been run with `out`.
+        out: A PDF, SVG or PNG file to write.
+        products: The number of Lanczos steps (Hessian-vector products) per probe vector.
+        probes: The number of random probe vectors.
+        examples: The number of training examples in the loss.
+        twins: The names of the twins to draw; "sam" stands for the SAM twin. The default is all twins, or for an
+            equivalence, the fair twin and the SAM twin.
+        width: The figure's width in inches.
+        labels: Replacements for the names of runs and models, such as `{"ring": "Ring"}`.
+        device: The torch device to compute on, such as "cuda".
+        ax: Matplotlib axes to draw on, or a sequence with one per panel.
+        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `data`, `loss`
+            and `plugins` of `dsgd.load`.
 
     Returns:
-        The matplotlib figure. `result.measure("spectrum")` gives the numbers of one run.
+        The matplotlib figure, or `ax` if it was given. `result.measure("spectrum")` gives one run's numbers.
+
+    >>> import dsgd
+    >>> result = dsgd.train(topology="ring", n=4, steps=2)
+    >>> figure = dsgd.plot_spectra(result, out="spectrum.pdf", products=8, examples=32)
     """
     metric = SpectralDensity(examples, products, probes)
     _check_out(out)

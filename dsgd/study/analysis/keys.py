@@ -21,11 +21,17 @@ FULL_PATHS |= dict.fromkeys(("lr", "learning_rate"), "learning_rate.lr")
 
 @dataclass(frozen=True, init=False)
 class Key:
-    """The settings in which a run differs from the others, such as `Key(method="sam", seed=3)`.
+    """The swept settings that identify one run of a sweep, or one arm of an equivalence.
 
-    >>> key = Key(method="sam", seed=3)
-    >>> print(key, key["seed"])
-    method=sam seed=3 3
+    Args:
+        settings: The value of each swept setting, in the sweep's order.
+
+    >>> from dsgd.study import Key
+    >>> key = Key(topology="ring", seed=3)
+    >>> key["seed"]
+    3
+    >>> dict(key)
+    {'topology': 'ring', 'seed': 3}
     """
 
     settings: tuple[tuple[str, Any], ...]

@@ -47,21 +47,26 @@ INCLUDE_REPLACED = "; to include replaced runs: --replaced (table, plot, compare
 
 
 def load_runs(*folders: str | Path, replaced: bool = False) -> Results:
-    """Return the measurements of recorded runs, by the settings in which they differ.
+    """Load the metrics of many saved runs, to compare, tabulate and plot them.
 
-    With `found = load_runs("runs/graphs")`, `found.final("consensus_distance", graph="ring")` has the last value of
-    each run on a ring. A warning counts the runs that are left out, such as unfinished or damaged ones.
+    A warning counts the runs that are excluded, such as unfinished or damaged runs.
 
     Args:
-        folders: Folders of runs, of sweeps (of `dsgd run` or `dsgd.sweep`) or of studies.
-        replaced: Include the runs that later ones have replaced, such as the shorter runs of an extended sweep.
+        folders: Folders of single runs, of sweeps (from `dsgd.sweep` or `dsgd run`) or of studies.
+        replaced: Include the runs that later runs have replaced, such as the shorter runs of an extended sweep.
             Otherwise they are used only for a selection that no other run matches.
 
     Returns:
-        The history of each run, under a key of its settings.
+        A `Results` object, whose keys hold the settings in which the runs differ.
 
     Raises:
-        ConfigError: A folder holds no run, or no finished one.
+        ConfigError: A folder holds no finished run.
+
+    >>> import dsgd
+    >>> _ = dsgd.sweep(n=[4, 8], batch_size=8, steps=2, out="runs/sizes")
+    >>> results = dsgd.load_runs("runs/sizes")
+    >>> print(*results, sep=", ")
+    n=4, n=8
     """
     reading = Reading([*map(Path, folders)], replaced)
     reading.check(RESULTS)

@@ -23,11 +23,21 @@ NEXT = ("measured.mean", "measured.values")
 
 @dataclass(frozen=True)
 class Measured:
-    """One value for each run, such as its last accuracy.
+    """One value per run, as `Results.final` returns it, for means and paired comparisons.
 
-    Args:
-        values: The values by the settings that still differ, most often the seed alone. None if one is unavailable.
-        quantity: Their range, to which the printed confidence interval is clipped.
+    Printing it shows the mean of all values with Student's 95 % confidence interval, clipped to the metric's range.
+
+    Attributes:
+        values: Each run's value, by the `Key` of the settings that still differ, usually the seed. An unavailable value
+            is None.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(n=8, batch_size=8, steps=2)
+    >>> results = dsgd.sweep(run, topology=["ring", "complete"], seed=range(2), out="runs/graphs")
+    >>> ring = results.final("consensus_distance", topology="ring")
+    >>> complete = results.final("consensus_distance", topology="complete")
+    >>> ring.minus(complete).mean > 0  # paired by seed
+    True
     """
 
     values: Mapping[Key, float | None]
@@ -98,11 +108,22 @@ class Measured:
         return replace(self.map(lambda share: 100 * share), quantity=scaled)
 
     def minus(self, other: Measured | float) -> Measured:
-        """Subtract a number, or the values of the runs with the same settings."""
+        """Return the paired differences between these values and `other`.
+
+        Args:
+            other: A number, or the values of other runs. Runs are paired by their remaining settings, usually the seed.
+
+        Raises:
+            InputError: A run has no partner.
+        """
         return self._paired(other, lambda one, two: one - two)
 
     def over(self, other: Measured | float) -> Measured:
-        """Divide by a number, or by the values of the runs with the same settings; None if the divisor is 0."""
+        """Return the paired ratios of these values to `other`. A ratio is None if its divisor is 0.
+
+        Args:
+            other: A number, or the values of other runs, which are paired as in `minus`.
+        """
         return self._paired(other, lambda one, two: one / two if two else None)
 
     @staticmethod

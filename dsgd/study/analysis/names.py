@@ -40,17 +40,23 @@ class Name(str):
 
 
 def named(values: Mapping[str, Any] | None = None, /, **more: Any) -> Named[Any]:
-    """Return a list of values to sweep, with their names for keys, tables and legends.
+    """Name the values of a swept setting, for tables, legends and `Results.select`.
 
-    A name is no part of a run, so renaming a value trains nothing.
+    The name does not belong to the run, so renaming a value retrains nothing.
 
     Args:
-        values: The values by their names, such as `{"small world": graph}`.
-        more: The same as keywords.
+        values: A mapping from names to values, such as `{"small world": graph}`.
+        more: Further values, with their names as keywords.
+
+    Returns:
+        A list of the values that carries their names. Pass it as a setting to `dsgd.sweep`, `dsgd.tune`,
+        `dsgd.equivalence` or `dsgd.grid`.
 
     >>> import dsgd
-    >>> print(*dsgd.grid(dsgd.Run, topology=dsgd.named(sparse="ring", dense="complete")))
-    topology=sparse topology=dense
+    >>> graphs = dsgd.named(sparse="ring", dense="complete")
+    >>> results = dsgd.sweep(topology=graphs, n=4, steps=2, out="runs/graphs")
+    >>> print(*results, sep=", ")
+    topology=sparse, topology=dense
     """
     if not isinstance(values, Mapping | None):
         raise KnobError("named", f"got a {type(values).__name__}; expected values by their names: named(caves=graph)")

@@ -76,19 +76,22 @@ USUAL_BAND = _Usual("ci")
 def grid(
     make: Callable[..., Made], *, skip_unsupported: bool | Any = False, **values: Sequence[Any]
 ) -> dict[Key, Made]:
-    """Call a function with every combination of values, for example to describe the runs of a sweep.
+    """Call a function with every combination of values, to sweep settings that depend on each other.
 
     Args:
-        make: A function whose arguments have the names of the `values`, such as one that returns a `dsgd.Run`.
-        skip_unsupported: If dsgd refuses a combination, keep the error as its value. `dsgd.sweep` skips such
-            combinations, and tables mark them. If dsgd refuses all, the first error is raised.
-        values: The values of each argument.
+        make: A function that takes one of each of the `values` by keyword, and usually returns a `dsgd.Run`.
+        skip_unsupported: If a combination is not supported, keep its error as the value. `dsgd.sweep` skips such
+            combinations, and tables mark them. If no combination is supported, the first error is raised.
+        values: A list, range or `dsgd.named` for each argument of `make`.
 
     Returns:
-        The results by the `Key` of their combination, in order; the last argument changes fastest.
+        A dict from each combination's `Key` to the result of `make`, for `dsgd.sweep` or `dsgd.equivalence`. The last
+        argument changes fastest.
 
     >>> import dsgd
-    >>> runs = grid(lambda n, seed: dsgd.Run(n=n, seed=seed), n=[8, 16], seed=[0, 1])
+    >>> def make(n, seed):  # keeps the total batch size at 256
+    ...     return dsgd.Run(n=n, batch_size=256 // n, seed=seed)
+    >>> runs = dsgd.grid(make, n=[8, 16], seed=range(2))
     >>> print(*runs, sep=", ")
     n=8 seed=0, n=8 seed=1, n=16 seed=0, n=16 seed=1
     """
@@ -128,17 +131,24 @@ def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
 
 
 class Results(Mapping[Key, History]):
-    """The measurements of runs: a mapping from keys to histories, which have one dict for each measurement.
+    """The metrics of many runs, as `dsgd.sweep` and `dsgd.load_runs` return them.
+
+    It is a mapping from each run's `Key` to its history. Printing it shows the main final metrics.
 
     With `keep_best` or early stopping, `final`, `tabulate` and plots against a setting also take `best.COLUMN`, the
     value at the best step, and `full_length_epsilon`.
 
-    Args:
-        histories: The histories by their keys.
-        recorded: The folder of each run, for `result`, with the run itself if the folder does not describe it.
-        networks: The names of the networks that `on` has put runs on.
-        unsupported: The combinations that were skipped, each with the reason. Tables mark them.
-        selections: The best step of the run in each folder. By default it is read from the folders.
+    Attributes:
+        results[key]: The history of one run, with one dict of metrics per evaluation.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(n=4, batch_size=8, steps=2)
+    >>> results = dsgd.sweep(run, topology=["ring", "star"], seed=range(2), out="runs/graphs")
+    >>> accuracy = results.final("test_accuracy_mean_model", topology="ring").mean
+    >>> model = results.result(topology="ring", seed=0).model()
+    >>> results.tabulate(rows="topology", percent=True).save("accuracy.tex")
+    >>> figure = results.plot(x="epoch", hue="topology", out="accuracy.pdf")
+    >>> costs = results.on("wan").to_target("test_accuracy_mean_model", 0.8)
     """
 
     def __init__(
@@ -150,6 +160,15 @@ class Results(Mapping[Key, History]):
         unsupported: Mapping[Key, str] | None = None,
         selections: Mapping[Path, Selection] | None = None,
     ) -> None:
+        """Collect the histories of runs.
+
+        Args:
+            histories: The histories by their keys.
+            recorded: The folder of each run, for `result`, with the run itself if the folder does not describe it.
+            networks: The names of the networks that `on` has put runs on.
+            unsupported: The combinations that were skipped, each with the reason. Tables mark them.
+            selections: The best step of the run in each folder. By default it is read from the folders.
+        """
         self._histories, self._recorded = dict(histories), recorded or {}
         self._networks, self._unsupported = networks or {}, unsupported or {}
         self._fallback: Results | None = None  # these runs together with replaced ones, from `load_runs`
@@ -314,10 +333,14 @@ class Results(Mapping[Key, History]):
         return f"Results({len(self)} run{'s' * (len(self) != 1)}{' by ' * bool(names)}{', '.join(names)})"
 
     def select(self, **settings: Any) -> Results:
-        """Return the runs with these settings, in any spelling that trains them: `topology="ring"` or `graph="ring"`.
+        """Return the runs that have the given settings.
+
+        Args:
+            settings: Values of swept settings, or their names from `dsgd.named`, such as `topology="ring"`. Any
+                spelling that trains a run also selects it.
 
         Raises:
-            InputError: There are none.
+            InputError: No run matches.
         """
         found = self._fitting(settings)
         if not found and found._fallback:
@@ -337,12 +360,13 @@ class Results(Mapping[Key, History]):
         return self._with(histories, self._fallback and self._fallback.after_start())
 
     def result(self, **settings: Any) -> Result:
-        """Return the result of the run with these settings, as `dsgd.train` returns it.
+        """Return the `dsgd.Result` of one run, with its trained model.
 
-        `found.result(graph="ring", seed=0).model()` is the trained model.
+        Args:
+            settings: The settings that select the run, such as `topology="ring", seed=0`.
 
         Raises:
-            InputError: There is no such run, or there are several, or they have no folders.
+            InputError: The settings match no run or several runs, or the run has no folder.
         """
         from dsgd.recording.into_folder import result_in
 
@@ -376,10 +400,15 @@ class Results(Mapping[Key, History]):
         return Measured({key.without(names): of(rows) for key, rows in runs.items()})
 
     def final(self, column: str, **settings: Any) -> Measured:
-        """Return the last value of a column in each run, of those with these settings.
+        """Return each run's last value of a metric, for means and paired comparisons.
 
-        A diverged run has None, with a warning, so means and pairs leave it out. It keeps `diverged` and `step`.
-        `final("best.test_loss")` is the test loss at the best step, and None for a run without one.
+        A diverged run gets None, with a warning, so means and pairs exclude it. Only its columns `diverged` and `step`
+        keep their values.
+
+        Args:
+            column: The metric's column. `"best.test_loss"` gives the test loss at the best step, and None for a run
+                without a best step.
+            settings: Use only the runs with these settings, as in `select`.
         """
         every = self._deriving(column)
         if (column := column_of(every.values(), column)) in ("diverged", "step"):
@@ -437,16 +466,16 @@ class Results(Mapping[Key, History]):
         return frame[sorted(frame, key=is_derived)]
 
     def to_dataframe(self, *, per_node: bool = False) -> pd.DataFrame:
-        """Return the curves as a tidy pandas DataFrame, with one row per run and evaluated step.
+        """Return the learning curves as a tidy pandas DataFrame, with one row per run and evaluation.
 
-        The columns are `run`, the settings as the sweep spelled them, `diverged`, `step`, and the metrics that are no
-        lists. A metric with a setting's name gets a prefix: beside the setting `lr`, a step's rate is `current_lr`.
+        The columns are `run`, the settings as the sweep spelled them, `diverged`, `step`, and all metrics except lists.
+        A metric with a setting's name gets a prefix: beside the setting `lr`, a step's learning rate is `current_lr`.
         With `keep_best` or early stopping, `is_best` marks the row of each run's best step.
 
         Args:
             per_node: Return one row per run, node and step. This adds `node`, `node_test_accuracy`, `node_test_loss`
-                and `node_distance` (from the averaged model). Nodes that are not counted, such as Byzantine ones, have
-                no rows.
+                and `node_distance` (from the averaged model). Nodes that the metrics exclude, such as Byzantine nodes,
+                have no rows.
         """
         from dsgd.study.analysis.data_frames import curves_frame, nodes_frame
 
@@ -504,18 +533,19 @@ class Results(Mapping[Key, History]):
         return self._with(self._histories | found)
 
     def on(self, *networks: Any, **named: Any) -> Results:
-        """Return the runs with the column `simulated_seconds` of a network. Nothing is trained again.
+        """Return the runs with their simulated wall-clock time on a network, without retraining.
 
-        With several networks each run is there once for each, and its key has the further setting `network`. Runs
-        that differ in a network of their own alone become one, without that setting.
+        The time is in the column `simulated_seconds`. With several networks, each run appears once per network, and its
+        key gains the setting `network`. Runs that differ only in their original network become one run, without that
+        setting.
 
         Args:
-            *networks: Names such as "wan", or mappings such as `{"name": "wan", "latency": "20 ms"}`.
-            **named: The same, with names of your own for figures and tables.
+            networks: Names such as "wan", or mappings such as `{"name": "wan", "latency": "20 ms"}`.
+            named: Further networks, whose keywords label them in figures and tables.
 
         Raises:
-            ValueError: A network is wrong or does not fit a run, or the runs have no folders. An asynchronous run fits
-                its own network alone.
+            ValueError: A network is invalid or does not fit a run, or the runs have no folders. An asynchronous run
+                fits only its original network.
         """
         from dsgd.study.analysis.networks import networks_by_name, on_networks
 
@@ -530,13 +560,15 @@ class Results(Mapping[Key, History]):
         return {key: own_network(key, *own[key]) if key in own else self._networks.get(key, "") for key in self}
 
     def to_target(self, column: str, value: float | str) -> Arrivals:
-        """Return the steps, bytes and seconds that each run needs to reach a value, to print or for their medians.
-
-        >>> found.on("wan").to_target("test_accuracy_mean_model", 0.8).median("seconds", n=8)  # doctest: +SKIP
+        """Find the steps, bytes and simulated seconds that each run needs to reach a target (time to accuracy).
 
         Args:
-            column: A measured column. Its name says whether higher or lower is better.
-            value: The value to reach; a text such as ">= 3" gives the direction too.
+            column: The metric's column. Its name tells dsgd whether higher or lower is better.
+            value: The value to reach. A string such as `">= 3"` also gives the direction.
+
+        Returns:
+            A mapping from keys to costs, which prints as a table of medians over seeds. Its method
+            `median("seconds", n=8)` gives one median with its confidence interval.
 
         Raises:
             InputError: No run has the column, the value is impossible, or the direction is unknown.
@@ -566,38 +598,38 @@ class Results(Mapping[Key, History]):
         ylim: Limits | None = None,
         ax: Plotted | None = None,
     ) -> Plotted:
-        """Plot columns side by side, for a paper. Runs that differ in the seed alone become a mean and its band.
-
-        >>> found.plot(x="epoch", hue="algorithm", style="graph", percent=True, out="curves.pdf")  # doctest: +SKIP
+        """Plot metrics for a paper. Runs that differ only in their seed become a mean with an error band.
 
         Args:
-            *columns: The columns, one panel each; by default the mean model's test accuracy. A column per node, such
+            columns: The metrics, one panel each; by default the averaged model's test accuracy. A per-node metric, such
                 as "replica_test_accuracies", shows the nodes' mean and range; `hue="node"` shows each node.
-            x: The horizontal axis: the step, `epoch`, `round`, `bytes`, `seconds`, another column, or a setting such
-                as `n`. The seconds are simulated, by `on` or by the runs' own networks; each network has a panel.
+            x: The x-axis: "step", "epoch", "round", "bytes", "seconds", another column, or a setting such as "n".
+                Seconds are simulated wall-clock time, from `on` or the runs' `network`. Each network gets a panel.
             out: A PDF, SVG or PNG file to write.
-            width: Inches of the whole figure. By default 3.25, a column of many venues; 6.75 for several networks.
-            height: Inches; by default it follows from the width.
-            labels: Other texts for labels, such as `{"ring": "Ring"}`; or the name of a single curve.
-            hue: The setting that chooses the colour, or several. `{"graph": ["ring", "star"]}` selects and orders.
-            style: The same for the dashes.
-            band: "ci" for Student's 95 % interval, "std" for one standard deviation, "range" from the least to the
-                greatest value, or None for the mean alone. Below five seeds the single runs are drawn too. Without
-                this argument, or with "auto", they replace the interval.
-            percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
-            log: The logarithmic axes: "x", "y", "xy" or "". By default those whose values have a wide range.
-            over: Settings to average over, beside the seed.
-            col: The setting whose values get a panel each, side by side.
-            row: The same for panels below each other.
-            xlim: The limits of the x-axis, such as `(0, 500)`; None leaves one of them automatic.
-            ylim: The same for the y-axis.
-            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
+            width: The figure's width in inches. The default is 3.25, one column of many papers, or 6.75 with `col` or
+                several networks.
+            height: The figure's height in inches. By default it follows from the width.
+            labels: Replacements for labels, such as `{"ring": "Ring"}`, or the name of a single curve.
+            hue: The setting, or settings, that choose the colour. `{"topology": ["ring", "star"]}` also selects and
+                orders the values.
+            style: Like `hue`, for the line style.
+            band: The error band: "ci" for Student's 95 % confidence interval, "std" for one standard deviation, "range"
+                for minimum to maximum, or None for no band. Below five seeds, the single runs are drawn too. By
+                default, or with "auto", they then replace the confidence interval.
+            percent: Show accuracies and other fractions as percentages. A list names the metrics to show that way.
+            log: The logarithmic axes: "x", "y", "xy" or "". By default, axes whose values span a wide range.
+            over: Settings to average over, in addition to the seed.
+            col: The setting whose values get one panel each, side by side.
+            row: Like `col`, for panels below each other.
+            xlim: The limits of the x-axis, such as `(0, 500)`. A limit of None stays automatic.
+            ylim: Like `xlim`, for the y-axis.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel.
 
         Returns:
-            The matplotlib figure, whose labels and axes can be changed.
+            The matplotlib figure, or `ax` if it was given.
 
         Raises:
-            InputError: No run has a column or setting, an option is wrong, or `out` has another ending.
+            InputError: No run has a named column or setting, an option is invalid, or `out` has another extension.
         """
         from dsgd.study.analysis.figure import plot
         from dsgd.study.analysis.panels import Look, setting_on_x
@@ -629,37 +661,36 @@ class Results(Mapping[Key, History]):
         target: Targets = (),
         flag: bool = False,
     ) -> PaperTable:
-        """Return the last values as a table for a paper: means over seeds, with their spread.
-
-        >>> found.tabulate(rows="algorithm", columns="graph", percent=True).save("accuracy.tex")  # doctest: +SKIP
+        """Tabulate the final metrics for a paper, as means over seeds with confidence intervals.
 
         Args:
-            *measured: Columns of the runs; by default the mean model's test accuracy. A target is written as
-                "bytes_sent until test_accuracy_mean_model >= 0.9". "best.test_accuracy" is that of the kept model.
-            rows: The setting whose values are the rows, or several. `{"graph": ["ring", "star"]}` selects and orders.
-                Other settings in which the runs of a cell would differ are added.
-            columns: The same for the columns.
-            percent: Show accuracies and other shares in per cent; or the names of the columns to show so.
-            spread: The number after ±: "ci" for half of Student's 95 % interval, "std", or None.
-            bold: Mark the best of each "column" or "row", or among the values of a setting that is named. By default
-                each column's, if `rows` or `columns` is given.
-            maximize: Columns in which higher is better, where dsgd does not know it.
-            minimize: Columns in which lower is better.
+            measured: The metrics; by default the averaged model's test accuracy. `"best.test_accuracy"` is the value at
+                the best step, and `"bytes_sent until test_accuracy_mean_model >= 0.9"` the cost to reach a target.
+            rows: The setting, or settings, whose values are the rows. `{"topology": ["ring", "star"]}` also selects and
+                orders the values. dsgd adds other settings in which the runs of a cell would differ.
+            columns: Like `rows`, for the table's columns.
+            percent: Show accuracies and other fractions as percentages. A list names the metrics to show that way.
+            spread: The number after ±: "ci" for the half-width of Student's 95 % confidence interval, "std" for the
+                standard deviation, or None.
+            bold: Mark the best value of each "column" or "row", or among the values of a named setting. The default is
+                "column" if `rows` or `columns` is given.
+            maximize: Metrics for which higher is better, if dsgd does not know their direction.
+            minimize: Metrics for which lower is better.
             show: The settings to print beside the numbers. By default the learning rate, unless all runs have the
                 default one, and other settings that differ between cells.
-            over: Settings to average over, beside the seed.
-            labels: Other texts for heads and values, such as `{"ring": "Ring"}`.
-            target: Give the median steps, bytes and seconds to this value, or to several, such as 0.8 or
-                "test_loss_mean_model <= 0.5". `measured` may then choose among these three.
-            flag: Annotate as `dsgd table` does. Cells get † if a run failed to learn or oscillates, which otherwise
-                causes a warning, as does a seed far from the others, which its cell then names. LaTeX has a note in
-                place of a column with a setting that all runs share.
+            over: Settings to average over, in addition to the seed.
+            labels: Replacements for headers and values, such as `{"ring": "Ring"}`.
+            target: Report the median steps, bytes and seconds to one or more targets, such as 0.8 or
+                `"test_loss_mean_model <= 0.5"`. `measured` may then choose among these three costs.
+            flag: Annotate cells instead of warning, as `dsgd table` does. A cell gets † if a run failed to learn or
+                oscillates, and names a seed that is an outlier. In LaTeX, a note replaces the column of a setting that
+                all runs share.
 
         Returns:
-            The table, with the methods `latex`, `markdown`, `csv` and `save`.
+            A `PaperTable`, to print or to save as LaTeX, Markdown or CSV.
 
         Raises:
-            InputError: No run has a column or setting, or an option is wrong.
+            InputError: No run has a named column or setting, or an option is invalid.
         """
         from dsgd.study.analysis.tabulation import Layout, table
 

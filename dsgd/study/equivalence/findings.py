@@ -36,40 +36,49 @@ TERMS = {"sam_term": "correction", "heterogeneity_term": "heterogeneity", "remai
 
 @dataclass(frozen=True)
 class Arm:
-    """The findings at one setting and total batch size, with 95 % confidence intervals.
+    """The results of `dsgd.equivalence` for one setting and total batch size.
 
-    Args:
-        batch: The total batch size, or "full".
-        verdict: The least that the confidence intervals establish. `conclusion` also uses their upper limits.
-        values: Intervals by name, such as `share` and `sharpness_dsgd`; docs/reference/equivalence.md lists them.
-        course: Intervals by name and step, for what is measured at several points of the training.
-        twins: The names of the twins: the centralized one, the SAM twin, those of the run, and the added ones.
-        diverged: A sentence for each seed that diverged. These seeds are left out.
-        conclusion: A grade of how much SAM explains, such as "yes" or "partly"; see docs/reference/equivalence.md.
-        threshold: D-SGD's side of its stability threshold, at the point nearest to the middle of the training:
-            "below", "at", "above", "unclear" or "unknown".
-        missing: The reason why the `share` or the `sharpness` has no value, by these names.
+    docs/reference/equivalence.md lists the names of all values, and the rules behind the verdicts.
+
+    Attributes:
         settings: The values of the swept settings.
+        batch: The total batch size, or "full".
         lr: The largest learning rate of the schedule.
+        generalisation: D-SGD's test result against centralized training: "better" (at all centralized learning rates),
+            "worse" or "equal" (at the same learning rate), "unclear", "centralized failed", "D-SGD failed",
+            "both failed" or "diverged". A worse result may come from slower fitting, which the training accuracy shows.
+        flatness: D-SGD's final model against centralized training's at the same learning rate: "flatter", "sharper",
+            "equal", "unclear" or "unknown".
+        values: The quantities by name, such as `share` (the fraction explained) and `sharpness_dsgd`. Each has an
+            `estimate`, the 95 % confidence limits `lo` and `hi`, and the number of seeds `n`.
+        course: Like `values`, by name and step, for the quantities that are evaluated during training.
         by_seed: The numbers behind `values`, by seed and name.
         course_by_seed: The numbers behind `course`, by seed, name and step.
-        generalisation: D-SGD's test result against centralized training: "better" (at all of its learning rates),
-            "worse" or "equal" (at the same one), "unclear", "centralized failed", "D-SGD failed", "both failed" or
-            "diverged". A worse result may come from slower fitting, which the training accuracy shows.
-        flatness: D-SGD's final model against centralized training's at the same learning rate:
-            "flatter", "sharper", "equal", "unclear" or "unknown".
-        seeds_needed: For each open question ("generalisation", "flatness", "SAM"), about how many seeds in all would
-            decide it; None if no feasible number would.
-        rivals: The factor on the learning rate of each centralized model, by its name in `values`.
-        compared_with: The answer's name for the model at D-SGD's learning rate, such as "centralized AdamW". It is
-            "the fair twin" if that is not known to be centralized training, and no rival was trained.
-        twin_is_centralized: The step is linear in the gradients, so the fair twin is the rival at the factor 1.
+        missing: The reason why `share` or `sharpness` has no value, by these names.
+        conclusion: A grade of how much SAM explains, such as "yes" or "partly", from both confidence limits.
+        verdict: The grade that the lower confidence limits establish.
+        threshold: D-SGD's sharpness relative to its stability threshold, at the evaluation nearest to halfway: "below",
+            "at", "above", "unclear" or "unknown".
         scale: The scale of the weights at which the sharpness is compared: "fixed", "partly fixed" or "trained";
             "plain" for a model without normalization.
-        test_examples: The size of the test set that the intervals of differences cover; 0 if they cover only the seeds.
-        limited_by_test_set: The test result is undecided, and would probably stay so with any number of seeds.
-        labels: The report's labels for the fair twin, and for the verdicts that it lists.
-        diverged_twins: The names of the twins that diverged in some seed.
+        seeds_needed: For each undecided question ("generalisation", "flatness", "SAM"), the estimated total number of
+            seeds that would decide it; None if no feasible number would.
+        limited_by_test_set: True if the test result is undecided, and would probably stay so with any number of seeds.
+        test_examples: The size of the test set that the confidence intervals of differences cover; 0 if they cover only
+            the seeds.
+        twins: The names of the twins: the fair twin (`centralized`), the SAM twin (usually `rotated`), the run's
+            `twins`, and the others that dsgd adds.
+        rivals: The factor on the learning rate of each centralized model, by its name in `values`.
+        compared_with: The answer's name for the model at D-SGD's learning rate, such as "centralized AdamW". It is
+            "the fair twin" if no centralized model was trained, and the fair twin is not known to equal one.
+        diverged: A sentence for each seed that diverged. These seeds are excluded.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=20)
+    >>> arm = dsgd.equivalence(run, seeds=2, batches=[16, 64]).arms[64]  # doctest: +SKIP
+    >>> explained = arm.values["share"]  # doctest: +SKIP
+    >>> explained.lo <= explained.estimate <= explained.hi  # doctest: +SKIP
+    True
     """
 
     batch: Total
@@ -91,11 +100,14 @@ class Arm:
     rivals: dict[str, float] = field(default_factory=dict)
     compared_with: str = "centralized SGD"
     twin_is_centralized: bool = True
+    """The step is linear in the gradients, so the fair twin is the rival at the factor 1."""
     scale: str = "plain"
     test_examples: int = 0
     limited_by_test_set: bool = False
     labels: dict[str, str] = field(default_factory=LABELS.copy, repr=False)
+    """The report's labels for the fair twin, and for the verdicts that it lists."""
     diverged_twins: tuple[str, ...] = ()
+    """The names of the twins that diverged in some seed."""
     _main_table: Table | None = field(default=None, compare=False, repr=False, metadata=INTERNAL)
 
     @property

@@ -58,23 +58,28 @@ NO_BREAK = "\N{NO-BREAK SPACE}"
 
 @dataclass(frozen=True, repr=False)
 class Found:
-    """How D-SGD compares with centralized training and SAM. Printed, it shows answer, table and broken assumptions.
+    """The result of `dsgd.equivalence`: how D-SGD compares with centralized training and SAM.
 
-    Args:
+    Printing it shows the answer, the main numbers and the broken assumptions.
+
+    Attributes:
         answer: The answer in at most four sentences.
-        setting: A line of data, model, graph, n and steps.
-        assumptions: The theorem's assumptions that the run breaks, by name, each with what it means.
-        arms: The findings at each total batch size: `found.arms[512].values["share"]`. In a sweep the keys are those
-            of `dsgd.grid`, followed by `batch` if there are several batch sizes.
-        power: The regulariser's scaling exponent in the batch size; None without several batch sizes. In a sweep,
-            each arm has that of its setting as `values["power"]`.
-        table: All numbers with their intervals.
-        figure: The figure of how much SAM explains, as SVG. `plot` draws it with matplotlib.
-        notes: What else a reader must know of these numbers.
-        folder: The folder with the runs and report.html; None if there is none.
-        curves: The figure of test accuracy and loss, as SVG.
-        comparison: The figure of the answer, test accuracy over sharpness, as SVG.
-        runs: The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`.
+        setting: One line that names the dataset, model, graph, n and steps.
+        assumptions: The theorem's assumptions that the run breaks, by name, each with an explanation.
+        arms: An `Arm` for each total batch size. In a sweep, each key is a `Key` of the swept settings, followed by
+            `batch` if there are several batch sizes: `Key(n=8, batch=64)`.
+        power: The scaling exponent of SAM's regulariser in the batch size, with its confidence interval; None without
+            several batch sizes. In a sweep, each arm has its setting's exponent as `values["power"]`.
+        table: All numbers with their confidence intervals.
+        notes: Caveats about these numbers.
+        folder: The folder with the runs and report.html; None without `out`.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=20)
+    >>> found = dsgd.equivalence(run, seeds=2, batches=[16, 64])  # doctest: +SKIP
+    >>> exponent = found.power.estimate  # doctest: +SKIP
+    >>> figure = found.plot_comparison(out="comparison.pdf")  # doctest: +SKIP
+    >>> found.save("table.tex")  # doctest: +SKIP
     """
 
     answer: str
@@ -84,11 +89,15 @@ class Found:
     power: Interval | None
     table: Table
     figure: Figure
+    """The figure of `plot`, as SVG."""
     notes: list[str] = field(default_factory=list)
     folder: Path | None = None
     curves: Figure | None = None
+    """The figure of `plot_curves`, as SVG."""
     comparison: Figure | None = None
+    """The figure of `plot_comparison`, as SVG."""
     runs: InitVar[Results | None] = None
+    """The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`."""
 
     def __post_init__(self, runs: Results | None) -> None:
         # The runs hold the user's model and data, which `asdict` must not copy, and pickle may be unable to.
@@ -128,8 +137,9 @@ class Found:
         """Return the report's numbers as a pandas DataFrame, with one row per arm and quantity.
 
         The swept settings, `total batch`, `learning rate`, `generalisation` and `answer` (`Arm.conclusion`) describe
-        the arm. `quantity` is the report's label. `estimate`, `lo` and `hi` give its 95 % confidence interval over so
-        many `seeds`. Percentages and points are fractions, and a missing value is NaN.
+        the arm. `quantity` is the report's label, and `estimate` its value. `lo` and `hi` are the 95 % confidence
+        limits, and `seeds` counts the seeds. Percentages and percentage points are given as fractions, and a missing
+        value is NaN.
         """
         arms = list(self.arms.values())
         # If every seed has diverged, each arm still gets a row with that answer.
@@ -145,24 +155,47 @@ class Found:
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def plot(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Draw `figure`, how much SAM explains, and return the matplotlib figure.
+        """Plot the fraction that SAM explains, and the sharpness during training.
 
         Args:
             out: A PDF, SVG or PNG file to write.
-            ax: Matplotlib axes to draw on, or a sequence with one per panel. They are returned in place of the figure.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel.
+
+        Returns:
+            The matplotlib figure, or `ax` if it was given.
         """
         return finished_figure(draw_figure([*self.arms.values()], ax), out, ax)
 
     def plot_curves(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Draw `curves`, the test accuracy and loss, with the arguments of `plot`."""
+        """Plot the test accuracy and test loss during training.
+
+        Args:
+            out: A PDF, SVG or PNG file to write.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel.
+
+        Returns:
+            The matplotlib figure, or `ax` if it was given.
+        """
         return finished_figure(drawn(panels_of([*self.arms.values()]), ax=ax), out, ax)
 
     def plot_comparison(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Draw `comparison`, the test accuracy over the sharpness, with the arguments of `plot`."""
+        """Plot each final model's test accuracy against its sharpness.
+
+        Args:
+            out: A PDF, SVG or PNG file to write.
+            ax: Matplotlib axes to draw on, or a sequence with one per panel.
+
+        Returns:
+            The matplotlib figure, or `ax` if it was given.
+        """
         return finished_figure(draw_comparison([*self.arms.values()], ax), out, ax)
 
     def save(self, path: str | Path) -> None:
-        """Write `figure` as a .pdf, .svg or .png file, or the main numbers as a .tex or .md file."""
+        """Write the main tables, or the figure of `plot`.
+
+        Args:
+            path: A .tex or .md file for the tables, or a .pdf, .svg or .png file for the figure.
+        """
         check_ending(file := Path(path), (*ENDINGS, ".tex", ".md"))
         if file.suffix.lower() in ENDINGS:
             figure_of([*self.arms.values()], file)

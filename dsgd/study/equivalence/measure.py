@@ -84,40 +84,51 @@ def equivalence(
 ) -> Found:
     """Compare D-SGD's accuracy and sharpness with centralized training's, and measure how much SAM explains.
 
-    Each seed trains D-SGD, its fair twin, SAM twins, the SAM baseline and centralized models on the same mini-batches.
-    The run's own twins join them; its metrics are replaced.
+    Each seed trains D-SGD, its fair twin (D-SGD with exact averaging), SAM twins, the SAM baseline and centralized
+    models on the same mini-batches. dsgd keeps the run's `twins`, but replaces its `metrics`.
 
     Args:
-        run: An optional run of two or more replicas. Or several, as `dsgd.tune` and `dsgd.grid` return them. Or a dict
-            of `settings`.
-        seeds: The number of seeds, from the run's seed on. Intervals need two or more. `seed=range(3)` sets both.
-        batches: Total batches, each a multiple of n; all take the run's steps. Without them, the run's own batch.
-        rate: The learning rate is "fixed", "scaled" by a batch over the run's own total batch, or by the "sqrt" of
-            that. A run with `lr_scaling` follows its own rule.
-        points: The number of measurements of gradients and sharpness during the training.
-        examples: The training examples on which gradients and sharpness are measured.
-        orders: Also measure the orders in the spread that the theorem states. It takes a hundred times the gradients.
-        borrow_preconditioner: Let the twins divide by the replicas' second moments, under an adaptive optimizer.
-        baseline: Also train the centralized SAM baseline, the twin `spectral_sam`, wherever it applies.
-        lr_factors: Train one model with one optimizer at these multiples of the learning rate, to which 1 is added.
-            With `[]` there are no such runs, and D-SGD is compared with its fair twin.
-        out: The folder for the runs, report.html, the figures as PDF and answer.tex. Finished runs in it are reused.
-        backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
-        workers: The processes that train at the same time, as for `dsgd.sweep`.
-        progress: Say the cost first, and show the progress.
-        checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
-        track: Experiment loggers by name: tensorboard, wandb, mlflow. They need `out`.
-        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
-            call continues on any machine.
-        settings: Keywords of `Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
+        run: An optional base run with two or more replicas, or the runs that `dsgd.tune` or `dsgd.grid` returns. It may
+            also be a dict of `settings`.
+        seeds: The number of seeds, starting at the run's seed. Confidence intervals need two or more. `seed=range(3)`
+            sets both the first seed and the number.
+        batches: Total batch sizes over all replicas, each a multiple of `n`. All train for the run's number of steps.
+            The default is the run's total batch size.
+        rate: The learning rate at each of the `batches`: "fixed", "scaled" by the ratio of the total batch size to the
+            run's, or "sqrt" for the square root of that ratio. A run with `lr_scaling` follows that rule instead.
+        points: The number of evaluations of gradients and sharpness during training.
+        examples: The number of training examples in these evaluations.
+        orders: Also measure the orders of the theorem's terms in the replicas' deviations. An evaluation then takes
+            about a hundred times as many gradients.
+        borrow_preconditioner: With an adaptive optimizer, let the twins use the replicas' second moments.
+        baseline: Also train the centralized SAM baseline, the twin `spectral_sam`, wherever it is supported.
+        lr_factors: Train centralized models, each with one optimizer, at these multiples of the learning rate; by
+            default 0.5, 1 and 2. dsgd adds the factor 1. With `[]` there are no such runs, and D-SGD is compared with
+            its fair twin.
+        out: The folder for the runs, report.html, the figures and answer.tex. Finished runs are reused.
+        backend: "local" (the default), "processes" or "ray", or a mapping such as `{"name": "ray", "actors": 4}`.
+        workers: The maximum number of processes that train runs in parallel, as in `dsgd.sweep`.
+        progress: Print the estimated cost first, and show the progress.
+        checkpoint_every: The number of steps between two checkpoints of a run, in addition to one every ten minutes.
+        track: A list of experiment loggers: "tensorboard", "wandb" or "mlflow". They need `out`.
+        storage: A shared path or a URL such as `s3://bucket/name`. It keeps a copy of `out`, from which the same call
+            resumes on any machine.
+        settings: Keywords of `dsgd.Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
             ranges and `dsgd.named` are swept.
 
     Returns:
-        The answer, the numbers with their intervals, and the assumptions of the theorem that the run breaks.
+        A `Found` object with the answer, the numbers and their confidence intervals, and the theorem's assumptions that
+        the run breaks.
 
     Raises:
-        ValueError: An argument is wrong, or the folder holds something else. Nothing has been written.
-        StudyError: Some runs failed. The others are finished, and the next call trains the missing ones.
+        ValueError: An argument is invalid, or the folder holds something else. Nothing has been written.
+        StudyError: Some runs failed. The others are finished, and the next call trains the missing runs.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=4)
+    >>> found = dsgd.equivalence(run, seeds=2, points=1, examples=32, progress=False)
+    >>> print(found.answer)
+    At learning rate 0.5, D-SGD's test accuracy ...
     """
     if isinstance(batches, str) or not isinstance(batches, Iterable):
         raise KnobError("batches", f"got {batches!r}; expected a list of totals, such as [512, 2048]")

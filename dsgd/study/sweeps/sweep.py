@@ -57,37 +57,45 @@ def sweep(
     storage: str | Path | None = None,
     **settings: Any,
 ) -> Results:
-    """Train many runs, each in a folder of its own, and return their measurements.
+    """Train every combination of settings (a grid search), and return the results of all runs.
 
-    Runs that `out` holds already are not trained again. Interrupted runs continue from their checkpoints, and longer
-    runs from the final state of shorter ones. For `dsgd.load_runs`, a run replaces an earlier one that differs only in
-    length, evaluation, or the contents of code and data. Runs with other settings are added.
+    Each run gets a subfolder of `out`, and finished runs are reused. Interrupted runs continue from their checkpoints,
+    and longer runs from the final state of shorter runs where possible. For `dsgd.load_runs`, a run replaces an earlier
+    run that differs only in length, evaluation, or the contents of code and data. Runs with other settings are added.
 
     Args:
-        runs: An optional run, as in `dsgd.sweep(run, seed=range(3), out=...)`. Or several: those of `dsgd.tune` or
-            `dsgd.grid`, or a list, whose runs get the keys `Key(run=0)` and so on. Or a dict of `settings`.
-        out: The folder for all runs; it is required.
-        backend: local, processes or ray, by name or with settings: `{"name": "ray", "actors": 4}`.
-        workers: The processes that train at the same time, on GPUs or from 32 runs on. A script that sets it needs
-            `if __name__ == "__main__":` around its calls.
+        runs: An optional base run, or the runs that `dsgd.tune` or `dsgd.grid` returns. It may also be a dict of
+            `settings`, or a list of runs, which get the keys `Key(run=0)` and so on.
+        out: The folder for all runs. It is required.
+        backend: "local" (the default), "processes" or "ray", or a mapping such as `{"name": "ray", "actors": 4}`.
+        workers: The maximum number of processes that train runs in parallel. dsgd starts one per GPU or one per 16
+            runs, whichever is more. A script that sets `workers` needs `if __name__ == "__main__":` around its calls.
         progress: Show the progress.
-        accepts_divergence: Return the measurements even if some runs diverge. Means leave these runs out.
-        observers: Callbacks for all runs, or a function that returns those of the run with a key. Runs may train at
-            the same time, so a callback with a state needs the function. See `Observer`.
-        track: Experiment loggers by name: tensorboard, wandb, mlflow. Each run is a run there, grouped by the sweep.
-        checkpoint_every: The steps between two checkpoints of a run; 0 saves none by steps.
+        accepts_divergence: Return the results even if some runs diverge. Means exclude these runs.
+        observers: Callbacks for all runs, or a function that maps a run's `Key` to its callbacks. Runs may train at the
+            same time, so stateful callbacks need the function. See `Observer`.
+        track: A list of experiment loggers: "tensorboard", "wandb" or "mlflow". Runs are logged separately, and grouped
+            by the sweep.
+        checkpoint_every: The number of steps between two checkpoints of a run; 0 saves none by steps.
         checkpoint_minutes: The longest time between two checkpoints; 0 saves none by time.
-        final_state_mb: The largest final training state that is kept, so that a run can get more steps.
-        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
-            call continues on any machine.
-        settings: Keywords of `Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
+        final_state_mb: Keep a run's final training state if it has at most this many megabytes, so that a longer run
+            can continue from it.
+        storage: A shared path or a URL such as `s3://bucket/name`. It keeps a copy of `out`, from which the same call
+            resumes on any machine.
+        settings: Keywords of `dsgd.Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
             ranges and `dsgd.named` are swept.
 
     Returns:
-        The measurements of all runs, to select and compare by their settings.
+        A `Results` object, which selects, compares, tabulates and plots the runs by their settings.
 
     Raises:
-        StudyError: Some runs failed or diverged. The others are finished, and the next call trains the missing ones.
+        StudyError: Some runs failed or diverged. The others are finished, and the next call trains the missing runs.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(n=4, batch_size=8, steps=2)
+    >>> results = dsgd.sweep(run, topology=["ring", "star"], seed=range(2), out="runs/graphs")
+    >>> print(*results.select(topology="star"), sep=", ")
+    topology=star seed=0, topology=star seed=1
     """
     if out is None:
         raise TypeError("sweep() missing 1 required argument: 'out'")

@@ -41,14 +41,18 @@ EACH: Any = _Each()
 
 
 class Tuned(Mapping[Key, Run]):
-    """The runs with each arm's best rate, for `dsgd.sweep`. Printed, it shows the score of every rate that was tried.
+    """The result of `dsgd.tune`: a mapping from keys to the runs with the best values.
 
-    Args:
-        runs: The runs by their keys, on all training examples.
-        choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
-        column: The measurement that was compared.
-        sign: 1 if higher values of the column are better, else -1.
-        setting: The name of the tuned setting.
+    Pass it to `dsgd.sweep` or `dsgd.equivalence`. Printing it shows the score of every value that was tried.
+
+    Attributes:
+        column: The name of the score. A `test_*` column was evaluated on the validation set.
+
+    >>> import dsgd
+    >>> tuned = dsgd.tune(topology="ring", n=4, batch_size=32, steps=10, lr=[0.25, 0.5, 1])
+    >>> tuned.rate()
+    0.5
+    >>> scores = tuned.to_dataframe()  # doctest: +SKIP
     """
 
     _setting = "lr"  # for the pickles of dsgd 0.3
@@ -57,6 +61,15 @@ class Tuned(Mapping[Key, Run]):
     def __init__(
         self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int, setting: str = "lr"
     ) -> None:
+        """Keep the outcome of a tuning.
+
+        Args:
+            runs: The runs by their keys, on all training examples.
+            choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
+            column: The name of the score.
+            sign: 1 if higher values of the column are better, else -1.
+            setting: The name of the tuned setting.
+        """
         self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
         self._setting = setting
 
@@ -70,7 +83,14 @@ class Tuned(Mapping[Key, Run]):
         return len(self._runs)
 
     def rate(self, **arm: Any) -> float:
-        """Return the tuned value of the arm with these settings. Raise InputError unless they name exactly one."""
+        """Return one arm's best learning rate, or its best value of the setting that `search` named.
+
+        Args:
+            arm: The settings that select the arm, such as `topology="ring"`. A single arm needs none.
+
+        Raises:
+            InputError: The settings match no arm, or several.
+        """
         found = [choice.rate for key, choice in with_names(self.choices).items() if key.fits(arm)]
         if len(found) != 1:
             arms = "; ".join(map(str, self.choices))
@@ -135,52 +155,59 @@ def tune(
     search: str = "lr",
     **values: Any,
 ) -> Tuned:
-    """Find the best learning rate for each compared setting, and return the runs that use it.
+    """Tune the learning rate, or another hyperparameter, separately for each compared setting.
 
-    `dsgd.tune(run, topology=["ring", "torus"], lr=[0.1, 0.3], seed=[0, 1])` tunes each topology (an arm) separately, by
-    the mean over the seeds. `dsgd.sweep(tuned, seed=range(2, 5), out=...)` then compares them on new seeds.
+    Each combination of the other swept settings, such as one topology, is an arm. An arm gets the learning rate with
+    the best mean validation score over the seeds. The test set is not used.
 
-    The rates are compared on examples that are held out of the training set; the test set has no part in it. A rate
-    next to one that failed is skipped, with a warning if it scores best, unless `confirm_on` confirms it. If the best
-    rate lies at an end of the grid, the grid is widened.
+    If the best learning rate lies at an end of the grid, dsgd widens the grid. A learning rate next to one that failed
+    is skipped, with a warning if it scores best, unless `confirm_on` confirms it.
 
-    `search` tunes another numeric setting. Its best value is taken unless one of its runs diverged. The grid grows only
-    by values that the run accepts, and by integers if all given values are integers.
+    For another hyperparameter, the best value without a diverged run wins. Its grid grows only by values that the run
+    accepts, and by integers if all given values are integers.
 
     Args:
-        make: An optional run, or a dict of settings. Or a function that returns the run for `lr` and one of each of
-            the `values`, given by name.
-        lr: The rates to begin with, best at a constant ratio.
-        validation: The number of training examples to hold out, or their share if it is below 1. By default the
-            data's own validation set is used; without one, a tenth is held out.
-        by: The names of the `values` that make an arm, which gets its own rate. Scores are means over the others.
-            By default all swept settings except seeds; with a function as `make`, none.
-        tune_on: Values that replace some of those others while tuning, such as `{"seed": [100, 101]}`.
-        maximize: The column to compare, from the runs' own metrics. By default the mean model's accuracy, or its loss
-            if there are no classes. A function gets a run's history, and returns its score.
-        minimize: The same where lower is better. It also takes the steps, bytes or seconds to a target, as in
-            "steps until test_accuracy_mean_model >= 0.8". A run that misses the target counts with all that it has
-            spent, times 1 + the share of the way that is left.
-        widen: The most rates that are added for an arm.
-        out: The folder whose subfolder `tuning` keeps the tuning runs. Finished ones are reused.
-        backend: local, processes or ray, as for `dsgd.sweep`.
-        workers: The processes that train at the same time, as for `dsgd.sweep`.
+        make: An optional base run. It may also be a dict of settings, or a function that takes `lr` and one of each of
+            the `values` by keyword, and returns a run.
+        lr: The initial grid of learning rates, ideally with a constant ratio.
+        validation: The number of training examples to hold out, or their fraction if it is below 1. By default dsgd
+            uses the dataset's validation set, or else holds out a tenth.
+        by: The names of the swept settings that define an arm. Scores are averaged over the other settings. The default
+            is all swept settings except seeds, or none if `make` is a function.
+        tune_on: Values to use only while tuning, for swept settings outside `by`, such as `{"seed": [100, 101]}`.
+        maximize: The score: a column of the runs' metrics, or a function of a run's history. By default dsgd maximizes
+            the averaged model's accuracy, or minimizes its loss if the task has no classes.
+        minimize: A score for which lower is better. It may also be the steps, bytes or seconds to a target, as in
+            `"steps until test_accuracy_mean_model >= 0.8"`. A run that misses the target scores its whole cost times (1
+            + the fraction of its initial distance to the target that remains).
+        widen: The maximum number of values to add to an arm's grid.
+        out: The folder whose subfolder `tuning` keeps the tuning runs. Finished runs are reused.
+        backend: "local" (the default), "processes" or "ray", or a mapping such as `{"name": "ray", "actors": 4}`.
+        workers: The maximum number of processes that train runs in parallel, as in `dsgd.sweep`.
         progress: Show the progress.
-        checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
-        storage: A shared path or an address such as s3://bucket/name. It keeps a copy of `out`, from which the same
-            call continues on any machine.
-        confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which a skipped best rate and the cautious
-            choice are both trained. The skipped rate is taken if none of its runs fails and it scores higher again.
-        search: The setting to tune, as in `search="clip_norm", clip_norm=[0.5, 1]`.
-        values: Keywords of `Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
-            ranges and `dsgd.named` are swept. With a function as `make`, a list for each of its other arguments.
+        checkpoint_every: The number of steps between two checkpoints of a run, in addition to one every ten minutes.
+        storage: A shared path or a URL such as `s3://bucket/name`. It keeps a copy of `out`, from which the same call
+            resumes on any machine.
+        confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which dsgd trains both a skipped best learning
+            rate and the cautious choice. The skipped one wins if none of its runs fails and it scores better again.
+        search: The numeric setting to tune, as in `search="clip_norm", clip_norm=[0.5, 1]`.
+        values: Keywords of `dsgd.Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
+            ranges and `dsgd.named` are swept. If `make` is a function, give a list for each of its other arguments.
 
     Returns:
-        The runs by the keys of `dsgd.grid`. They train on all training examples, and are not trained yet.
+        A `Tuned` mapping of runs with the best values, which use the whole training set. They are not trained yet: pass
+        them to `dsgd.sweep`, with new seeds.
 
     Raises:
-        ValueError: An argument is wrong, or an arm has no rate that can be taken.
+        ValueError: An argument is invalid, or an arm has no usable value.
         StudyError: Some runs failed, other than by diverging.
+
+    >>> import dsgd
+    >>> run = dsgd.Run(n=4, batch_size=32, steps=10)
+    >>> tuned = dsgd.tune(run, topology=["ring", "complete"], lr=[0.25, 0.5, 1], out="runs/tuned")
+    >>> results = dsgd.sweep(tuned, seed=[1, 2], out="runs/tuned")
+    >>> len(results)
+    4
     """
     given: dict[str, Any] = values | ({} if lr is None else {"lr": lr})
     if callable(make) and not hasattr(make, "forward"):

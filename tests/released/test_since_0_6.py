@@ -124,6 +124,12 @@ def test_a_sweep_keeps_the_names_of_its_values_and_reuses_its_runs(copy, calls, 
     assert events_of_runs(sweep) == events
 
 
+def test_a_stored_name_is_told_from_the_same_name_of_a_later_call(copy, calls):
+    sweep = copy("sweep")
+    dsgd.sweep(calls.SMALL, topology=["ring"], seed=[0], out=sweep)  # the stored ring is a networkx graph
+    assert {key["topology"] for key in dsgd.load_runs(sweep)} == {"ring (call 1)", "complete_graph", "ring"}
+
+
 def test_the_command_finishes_a_python_tuning(copy, calls, dsgd_command):
     tuning = copy("tuned") / "tuning"
     kept, lost = sorted(tuning.glob("runs/*"))

@@ -53,6 +53,12 @@ if nn.Dropout()(torch.ones(16)).tolist() == [0, 0, 2, 0, 0, 0, 2, 2, 0, 2, 2, 2,
     assert abs(result.history[-1]["consensus_distance"] / 0.35 - 1) < 0.05
 print(dsgd.equivalence(run, seeds=2, out="runs/mine"))
 """
+LOAD_RAY_RUN = """
+import dsgd
+
+result = dsgd.load("runs/ray", model="net.py:Net")
+print(f"mean node accuracy {result.nodes.accuracy.mean():.2f}")
+"""
 # A model that leaves a file for each process in which it computes.
 PLUGIN = """
 import os
@@ -99,6 +105,8 @@ def check_readme():
     assert len(outputs) == 3, outputs
     for shown, printed in outputs:
         assert README["missing_lines"](shown, printed) == [], f"README shows\n{shown}got\n{printed}"
+    on_ray = run_python(LOAD_RAY_RUN)
+    assert README["missing_lines"](outputs[1][0], on_ray) == [], on_ray
     return "README's three examples print what it shows"
 
 

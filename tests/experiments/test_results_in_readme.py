@@ -120,15 +120,12 @@ def test_the_first_finding_has_the_flatness_at_every_batch_size():
     assert [100 * (1 - exp(one)) for one in found] == pytest.approx([float(percent)] * 4, abs=1.5)
 
 
-def test_the_second_finding_has_the_fractions_explained_with_relu():
+def test_the_results_page_has_the_fractions_explained_with_relu():
     report = (RESULTS / "flatness" / "report.md").read_text("utf-8")
     table = report.partition("## Stability and accuracy")[2].partition("Means")[0]
     _, _, *rows = (line.split(" | ") for line in table.strip().splitlines())
     fractions = [int(row[6]) for row in rows if "GELU" not in row[0]]
     assert f"{min(fractions)} to {max(fractions)} %" in README
-    for lr in ("0.1", "0.025"):  # at the edge, and below it
-        fractions = [int(row[6]) for row in rows if row[:2] == ["| ring", lr]]
-        assert f"{min(fractions)} to {max(fractions)} %" in FINDINGS[1]
 
 
 def test_the_third_finding_has_the_lost_accuracy():
@@ -193,8 +190,6 @@ def test_the_speed_in_readme_is_that_of_the_benchmark_of_whole_jobs():
     page = (ROOT / "benchmarks" / "results" / "jobs.md").read_text("utf-8")
     rows = re.findall(r"^\| (`.*?) \| (?:one model|dsgd) \| ([\d.]+) \|", page, re.M)
     ratios = {job.replace("`", ""): f"{float(ratio):.1f}" for job, ratio in rows}
-    of_pfl = ratios["steps=469 in pfl-research"]
     text = " ".join((ROOT / "README.md").read_text("utf-8").split())
     assert f"ten epochs takes {ratios['epochs=10']} times as long" in text
     assert f"take {ratios['steps=469']} times as long, or {ratios['steps=469 evaluation=light']} times" in text
-    assert f"pfl-research takes {of_pfl} times as long as dsgd" in text

@@ -2,9 +2,10 @@
 
 import re
 import shlex
+import sys
 from pathlib import Path
 
-from pytest import approx  # noqa: PT013  # check.py does not run under pytest
+from pytest import MonkeyPatch, approx  # noqa: PT013  # check.py does not run under pytest
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text("utf-8")
@@ -32,24 +33,30 @@ def follow(run_command, run_python):
 
 
 def follow_in_process(dsgd_command, capsys, rewrite):
-    """Follow README with pytest's fixtures, after passing each command through `rewrite`."""
+    """Follow README with pytest's fixtures, after passing each command and script through `rewrite`."""
 
     def run_command(command):
         status, out, err = dsgd_command(*shlex.split(rewrite(command))[1:])
         assert status == 0, err
-        assert "warning" not in out + err
+        assert "warning" not in out + err, out + err
         return out
 
     def run_python(script):
-        exec(script, {})
+        with MonkeyPatch.context() as patch:
+            patch.syspath_prepend(Path.cwd())
+            patch.delitem(sys.modules, "net", raising=False)
+            try:
+                exec(rewrite(script), {})
+            finally:
+                sys.modules.pop("net", None)
         return capsys.readouterr().out
 
     return follow(run_command, run_python)
 
 
 def shortened(command):
-    """Return a command in one process, with a few steps and seeds unless it is the single run on Ray."""
-    if "backend=ray" in command:
+    """Return a command in one process, with a few steps and seeds unless it is the single run of README's model."""
+    if "backend=ray" in command or "dsgd.train(" in command:
         return re.sub(r" backend\S+", "", command)
     command = re.sub(r"seed=\S+", "seed=0,1", command)
     if command.startswith("dsgd equivalence"):

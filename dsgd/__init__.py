@@ -1,4 +1,26 @@
-"""Simulate decentralized SGD, and compare it with sharpness-aware minimization (SAM)."""
+"""Simulate decentralized SGD, and compare it with sharpness-aware minimization (SAM).
+
+Train eight replicas of a PyTorch model on a ring, with non-IID shards of scikit-learn's digits:
+
+>>> import dsgd
+>>> from torch import nn
+>>> model = nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+>>> task = {"name": "digits", "partition": "dirichlet"}  # or your datasets: (train, test)
+>>> run = dsgd.Run(model=model, task=task, topology="ring", n=8, lr=0.1, batch_size=8, steps=50)
+>>> result = dsgd.train(run)
+>>> result.history[-1]["test_accuracy_mean_model"] > 0.7
+True
+>>> averaged_model = result.model()
+
+The other jobs take the same run:
+
+    dsgd.sweep(run, topology=["ring", "complete"], seed=range(3), out="runs/graphs")
+    dsgd.tune(run, lr=[0.1, 0.3, 1], out="runs/lr")
+    dsgd.train(run, backend="ray")
+    dsgd.equivalence(run, out="runs/sam")
+
+`help(dsgd.Run)` explains every setting. The command `dsgd list` names the built-in graphs, algorithms and datasets.
+"""
 
 from __future__ import annotations
 

@@ -43,19 +43,23 @@ class KnowsMove(Protocol):
 
 
 def schedule_facts(schedule: Schedule) -> dict[str, Any]:
-    """Return the properties of a schedule that `dsgd topology show` prints, by name.
+    """Return the properties of a time-varying topology that `dsgd topology show` prints, by name.
 
-    A schedule without a period is taken for independent draws. The figures of `post_local` are those after its start.
+    A schedule without a period is treated as independent draws. The values of `post_local` are those after its start.
+
+    Args:
+        schedule: The schedule of mixing matrices, such as a run's `topology`.
 
     Returns:
-        n, period, sums (those of W that are 1); messages_a_step; most_heard, the models that the busiest replica hears
-        in a gossip, on average; spread_kept, the rate; mixing_time, the steps of the whole periods in which the
-        distance to consensus shrinks to a quarter; exact_mean_after, the steps after which all replicas have the mean;
-        and mean_moves, the expected squared move of the mean in a gossip, over the spread. A name that ends in `_error`
-        is the 95 % error of an estimate, and 0 for an exact value. Values are None if they are infinite, unavailable or
-        too expensive.
+        `n`, `period`, `sums` (those of W that are 1) and `messages_a_step`; `most_heard`, the largest in-degree,
+        averaged over gossip steps; `spread_kept`, the fraction of the squared consensus distance that a step keeps;
+        `mixing_time`, the steps of the whole periods in which the consensus distance shrinks to a quarter;
+        `exact_mean_after`, the steps after which all replicas equal their average; and `mean_moves`, the expected
+        squared drift of the average per gossip step, divided by the squared consensus distance. A name that ends in
+        `_error` is the half-width of an estimate's 95 % confidence interval, and 0 for an exact value. Values are None
+        if they are infinite, unavailable or too expensive.
 
-    >>> from topologies import BaseK, OdEquiDyn
+    >>> from topologies import BaseK, OdEquiDyn, schedule_facts
     >>> schedule_facts(BaseK(25, k=2))["exact_mean_after"], round(schedule_facts(OdEquiDyn(25))["spread_kept"], 12)
     (6, 0.48)
     """

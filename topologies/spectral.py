@@ -50,8 +50,14 @@ def slem(W: AnyMatrix) -> float:
 
 
 def spectral_gap(W: AnyMatrix) -> float:
-    """Return the spectral gap 1 - slem(W): between 0 (disconnected) and 1 (complete graph).
+    """Return the spectral gap of a mixing matrix, between 0 (disconnected) and 1 (complete graph).
 
+    It is 1 minus the second largest eigenvalue modulus.
+
+    Args:
+        W: The mixing matrix (n, n): a NumPy array, a SciPy sparse matrix, or the result of `Topology.matrix`.
+
+    >>> from topologies import Topology, spectral_gap
     >>> round(spectral_gap(Topology("ring", 16).matrix()), 4)
     0.0507
     """
@@ -82,6 +88,7 @@ def effective_neighbours(W: AnyMatrix, gamma: float = 0.99) -> float:
         W: The mixing matrix (n, n).
         gamma: The decay of the walk in [0, 1). Values near 1 look many steps ahead.
 
+    >>> from topologies import Topology, effective_neighbours
     >>> [round(effective_neighbours(Topology(graph, 16).matrix()), 1) for graph in ("complete", "exponential", "star")]
     [16.0, 15.6, 8.2]
     """
@@ -109,10 +116,15 @@ def stationary_consensus(W: AnyMatrix, order: Order = "consensus") -> float:
       lambda_k^2)
     - adapt_then_combine, w <- W (w - lr g(w)): S = tr(Q X Q^T) / n, with lambda_k^2 in the numerator
     - combine_then_adapt, w <- W w - lr g(W w): the stored w has the same S as in consensus. But the gradients are taken
-      at the mixed points W w, whose spread is that of adapt_then_combine
+      at the mixed points W w, whose consensus distance is that of adapt_then_combine
 
     Source: the linear theory behind Zhu et al. 2023, arXiv 2306.02913.
 
+    Args:
+        W: The mixing matrix (n, n).
+        order: The update order, named like its algorithm.
+
+    >>> from topologies import Topology, stationary_consensus
     >>> W = Topology("ring", 16).matrix()
     >>> round(stationary_consensus(W), 3), round(stationary_consensus(W, "adapt_then_combine"), 3)
     (2.41, 1.472)
@@ -164,6 +176,12 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
         of W sum to 1, there are also sums ("columns"); least_mass and most_mass, the extremes of n times the Perron
         vector; and imbalance, their ratio. If only the rows sum to 1, there is sums ("rows"). In both cases
         effective_neighbours and stationary_consensus are unavailable.
+
+    >>> import networkx as nx
+    >>> import topologies
+    >>> properties = topologies.facts(nx.cycle_graph(16))
+    >>> round(properties["spectral_gap"], 3), properties["mixing_time"]
+    (0.051, 27)
     """
     graph_edges, rule, matrix = _parts(topology, W)
     n, second = matrix.shape[0], _slem(matrix)

@@ -62,14 +62,17 @@ class Topology:
     parameter.
 
     Args:
-        graph: A name in ALL_GRAPHS, such as "ring", the path of a graph file, or a networkx graph, which is copied.
+        graph: A graph's name, such as "ring", the path of a graph file, or a networkx graph, which is copied.
         n: The number of nodes, one for each replica.
-        weights: A name in ALL_WEIGHTS, or the path of a matrix file. "auto" is Metropolis-Hastings; for a directed
+        weights: A weight rule's name, or the path of a matrix file. "auto" is Metropolis-Hastings; for a directed
             graph it is uniform, or push_sum if the degrees differ.
-        knobs: The graph's own parameters as pairs, such as (("k", 4),). `knobs_of` lists them.
+        knobs: The graph's own parameters as pairs, such as (("k", 4),). `dsgd list graphs` names them.
         seed: The seed of a random graph.
         allow_disconnected: Accept a graph whose replicas cannot all agree.
 
+    >>> from topologies import Topology
+    >>> Topology("ring", 4).matrix().toarray().round(2).tolist()[0]
+    [0.33, 0.33, 0.0, 0.33]
     >>> Topology("star", 9).edge_count()
     8
     >>> Topology("hypercube", 12).matrix()
@@ -128,7 +131,7 @@ class Topology:
         return tuple(Path(name) for name in (str(self.graph), self.weights) if is_file_name(name))
 
     def matrix(self) -> MixingMatrix:
-        """Return the mixing matrix W (n, n).
+        """Return the mixing matrix W (n, n), whose `toarray()` is a NumPy array.
 
         It is a Mean if all entries are 1/n, an Identity if no replica has neighbours, else Sparse. The weights
         shard_size are always Sparse, and only the topology of a run knows them.

@@ -37,6 +37,15 @@ def parts(name: str) -> str:
     return "\n".join(_section(name, one.name, one.cost) for one in entries(name))
 
 
+def docstrings(name: str) -> str:
+    """Return a section per component with its docstring, without the examples of its Python class."""
+    sections = []
+    for component_name, component in TABLES[name].items():
+        text = (getdoc(component) or "").partition(">>>")[0]
+        sections.append(f"### {component_name}\n\n{markdown(text.strip())}")
+    return "\n\n".join(sections)
+
+
 def _section(table_name: str, name: str, cost: str) -> str:
     part = TABLES[table_name][name]
     own = is_dataclass(part) and knobs(part)

@@ -18,6 +18,7 @@ ARXIV = re.compile(r"arXiv (\d{4}\.\d{4,5})")
 GREEK = {"alpha": "α", "beta": "β", "gamma": "γ", "delta": "δ", "eta": "η", "theta": "θ", "rho": "ρ", "xi": "ξ"}
 LETTERS = re.compile(rf"(?<![A-Za-z_=\x22])(?:{'|'.join(GREEK)})(?![A-Za-z_=])|\bgrad (?=[LH'])")
 SECTIONS = {"Args:": "Parameters", "Attributes:": "Attributes", "Raises:": "Raises"}
+DOCTEST_OPTION = re.compile(r" +# doctest: .*")
 CELL_BREAKS = str.maketrans({"|": r"\|", "\n": " "})
 
 
@@ -29,7 +30,7 @@ def markdown(text: str) -> str:
 def _paragraph(text: str) -> str:
     head, _, below = text.partition("\n")
     if text.lstrip().startswith(">>>"):
-        return f"```pycon\n{dedent(text)}\n```"
+        return f"```pycon\n{DOCTEST_OPTION.sub('', dedent(text))}\n```"
     if text.startswith("    "):
         return f"```text\n{dedent(text)}\n```"
     if head in ("Returns:", "Yields:"):

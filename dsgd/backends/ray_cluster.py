@@ -52,7 +52,9 @@ MODE, TOKEN, TOKEN_PATH = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PAT
 def connected(
     address: str = "local", insecure: bool = False, cpus: float = 1, runtime_env: Mapping[str, Any] | None = None
 ) -> Iterator[None]:
-    """Connect to Ray for the duration of the block. An existing connection is used and left open.
+    """Return a context manager that connects to Ray, for programs that use Ray themselves.
+
+    An existing connection is used and left open. A run with `backend="ray"` connects by itself.
 
     Args:
         address: host:port or auto for a running cluster; local starts one on this machine.
@@ -62,6 +64,11 @@ def connected(
 
     Raises:
         BackendError: The cluster does not answer, needs a token that is missing, or is open and not `insecure`.
+
+    Example:
+
+        with dsgd.backends.connect_to_ray("local", cpus=5):
+            TorchTrainer(train_on_worker, scaling_config=ScalingConfig(num_workers=4)).fit()
     """
     needs_posix("backend=ray")
     tls_context()  # Ray's own programs abort over a certificate that is missing

@@ -42,7 +42,7 @@ def wrap(
 ) -> Wrapped:
     """Use SAM or another gradient method in a torch training script, around any optimizer.
 
-    Running statistics of normalisation layers change once a step, at the parameters. Steps work inside
+    Running statistics of normalisation layers change once per step, at the parameters. Steps work inside
     `torch.autocast`. For 16-bit parameters the method computes in float32.
 
     Args:
@@ -61,9 +61,11 @@ def wrap(
     Raises:
         ValueError: The method needs a value that is missing, or the optimizer does not belong to the module.
 
+    >>> import torch
+    >>> import dsgd
     >>> from dsgd.gradients import Sam
-    >>> model = nn.Linear(4, 3)
-    >>> optimizer = wrap(Sam(rho=0.05), model, torch.optim.SGD(model.parameters(), lr=0.1))
+    >>> model = torch.nn.Linear(4, 3)
+    >>> optimizer = dsgd.wrap(Sam(rho=0.05), model, torch.optim.SGD(model.parameters(), lr=0.1))
     >>> loss = optimizer.step(torch.randn(8, 4), torch.zeros(8, dtype=torch.int64))
     """
     return Wrapped(gradient, module, base, seed, class_counts, lr_max, lr_last)
@@ -80,9 +82,24 @@ def _training_by(base: Optimizer) -> Training:
 
 
 class Wrapped(Optimizer):
-    """The optimizer that `wrap` returns.
+    """The optimizer that `dsgd.wrap` returns.
 
-    `state_dict` holds the state of `base`, the method's memory and the step count.
+    `state_dict` holds the state of `base`, the gradient method's state and the step count.
+
+    Attributes:
+        param_groups: The parameter groups, which it shares with the wrapped optimizer.
+
+    >>> import torch
+    >>> import dsgd
+    >>> model = torch.nn.Linear(4, 1)
+    >>> optimizer = dsgd.wrap(dsgd.gradients.Sam(rho=0.05), model, torch.optim.AdamW(model.parameters()))
+    >>> x, y = torch.randn(8, 4), torch.randn(8, 1)
+    >>> def closure():
+    ...     optimizer.zero_grad()
+    ...     loss = torch.nn.functional.mse_loss(model(x), y)
+    ...     loss.backward()
+    ...     return loss
+    >>> loss = optimizer.step(closure)
     """
 
     _step_supports_amp_scaling = True  # GradScaler then sets `found_inf` before it calls `step`

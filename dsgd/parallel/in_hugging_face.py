@@ -33,21 +33,31 @@ Method = Callable[..., Any]
 def use_gossip(
     trainer: Any, topology: Any = "ring", algorithm: Any = "adapt_then_combine", local_steps: int = 1, **options: Any
 ) -> TrainerGossip:
-    """Make each rank of a `transformers.Trainer` one replica. All ranks call it, before `trainer.train()`.
+    """Make each rank of a `transformers.Trainer` one replica.
 
-    Evaluations and checkpoints get the mean model, which every rank holds after the training. Checkpoints also hold
-    each rank's own state, for `resume_from_checkpoint`. The logs get `bytes_sent` and `consensus_distance`.
+    All ranks call it, before `trainer.train()`. Evaluations and checkpoints get the averaged model, which every rank
+    holds after training. Checkpoints also hold each rank's own state, for `resume_from_checkpoint`. The logs get
+    `bytes_sent` and `consensus_distance`.
 
     Args:
-        trainer: A `transformers.Trainer`, or one of a subclass.
-        topology: As in `Gossip`.
-        algorithm: As in `Gossip`.
+        trainer: A `transformers.Trainer`, or an instance of a subclass.
+        topology: The graph or mixing matrix, as in `Gossip`.
+        algorithm: The decentralized algorithm, as in `Gossip`.
         local_steps: The optimizer's steps between two gossip steps.
-        options: Those of `Gossip` other than `group`, such as `gossip` and `timeout`.
+        options: The keywords of `Gossip` other than `group`, such as `timeout`.
+
+    Returns:
+        A `TrainerGossip`, which reports the traffic and the consensus distance.
 
     Raises:
         ValueError: An option is unknown, the version of transformers is not supported, or the trainer shards the
             model, as with FSDP and DeepSpeed.
+
+    Example:
+
+        trainer = transformers.Trainer(model, args, train_dataset=train)
+        dsgd.parallel.use_gossip(trainer, topology="ring", local_steps=4)
+        trainer.train()
     """
     gossip = TrainerGossip({"topology": topology, "algorithm": algorithm, "local_steps": local_steps, **options})
     _check(trainer)

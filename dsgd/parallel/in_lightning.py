@@ -44,20 +44,25 @@ STEPS = "gossip_steps"  # in `callback_metrics`, on the way to the process that 
 
 
 class GossipStrategy(Base):  # type: ignore[misc]  # `_based` adds the true base
-    """Make each rank of Lightning's `Trainer` one replica: `Trainer(strategy=GossipStrategy(topology="ring"))`.
+    """Make each rank of Lightning's `Trainer` one replica.
 
-    Validations and checkpoints get the mean model, which every rank holds after `fit`. Checkpoints also hold each
+    Validations and checkpoints get the averaged model, which every rank holds after `fit`. Checkpoints also hold each
     rank's own state, for `ckpt_path`. The loggers get `bytes_sent` and `consensus_distance`. The attribute `gossip` is
     a `TrainerGossip`.
 
     Args:
-        topology: As in `Gossip`.
-        algorithm: As in `Gossip`.
+        topology: The graph or mixing matrix, as in `Gossip`.
+        algorithm: The decentralized algorithm, as in `Gossip`.
         local_steps: An optimizer's steps between two gossip steps.
         package: "lightning" or "pytorch_lightning", whichever has your `Trainer`. By default it is the one that is
             imported, and the first if both are.
-        options: Those of `Gossip` other than `group`, such as `gossip` and `timeout`; and those of `DDPStrategy`
-            that place and start the ranks, such as `process_group_backend` and `start_method`.
+        options: The keywords of `Gossip` other than `group`, such as `timeout`; and those of `DDPStrategy` that place
+            and start the ranks, such as `process_group_backend` and `start_method`.
+
+    Example:
+
+        strategy = dsgd.parallel.GossipStrategy(topology="ring", local_steps=4)
+        lightning.Trainer(strategy=strategy, devices=4).fit(module, loader)
     """
 
     def __new__(cls, *_: Any, package: str | None = None, **__: Any) -> GossipStrategy:

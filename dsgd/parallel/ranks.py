@@ -39,7 +39,15 @@ _UNFINISHED: list[object] = []
 
 
 class OutOfStep(UserError, RuntimeError):
-    """Another rank is at another step, has ended, or does not answer. The training cannot go on."""
+    """Another rank is at another step, has ended, or does not answer, so training cannot continue.
+
+    Example:
+
+        try:
+            optimizer.step()
+        except dsgd.parallel.OutOfStep as error:
+            sys.exit(f"restart all ranks from the last checkpoint: {error}")
+    """
 
 
 @dataclass(frozen=True)

@@ -14,13 +14,23 @@ from dsgd.training.run import Run
 
 
 def export(run: Run, folder: str | Path) -> None:
-    """Write what a loop needs to end with the simulator's parameters.
+    """Write a run's initial weights and mini-batches, so that a custom loop can reproduce the simulator.
 
     `start.safetensors` is the model's initial state dict. `batches-J.safetensors` has replica J's mini-batches after
     augmentation: `x` (steps, B, ...) and `y` (steps, B). `x` has the run's dtype, also for tokens.
 
+    Args:
+        run: The run to reproduce.
+        folder: The folder for the files.
+
     Raises:
         ValueError: The run is impossible, or its replicas start from different weights.
+
+    >>> import os
+    >>> import dsgd
+    >>> dsgd.parallel.export(dsgd.Run(topology="complete", n=2, steps=3), "replay")
+    >>> sorted(os.listdir("replay"))
+    ['batches-0.safetensors', 'batches-1.safetensors', 'start.safetensors']
     """
     if run.starts != "same":
         raise bad_value("starts", run.starts, "same, since one start is exported")

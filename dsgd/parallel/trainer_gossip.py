@@ -28,8 +28,19 @@ OPTIONS = [name for name in inspect.signature(Gossip).parameters if name not in 
 class TrainerGossip:
     """The gossip of a trainer, which `use_gossip` returns and `GossipStrategy.gossip` holds.
 
-    During a training, all ranks call `consensus_distance` and `averaged` together. After it the model is the mean on
-    every rank, the figures are those of the last step, and no call needs another rank.
+    During training, all ranks call `consensus_distance` and `averaged` together. After training, every rank holds the
+    averaged model, the values are those of the last step, and no call needs another rank.
+
+    Attributes:
+        training: True while the trainer trains.
+        step: The number of steps that the first optimizer has taken.
+        bytes_sent: The bytes that all ranks have sent in their steps.
+
+    Example:
+
+        gossip = dsgd.parallel.use_gossip(trainer, topology="ring")
+        trainer.train()
+        print(gossip.bytes_sent, gossip.consensus_distance())
     """
 
     def __init__(self, options: Mapping[str, Any]) -> None:
@@ -65,7 +76,10 @@ class TrainerGossip:
 
     @contextmanager
     def averaged(self) -> Iterator[None]:
-        """Let the model be the mean of all ranks during the block; then restore the rank's own. Blocks may nest."""
+        """Return a context manager in which the model is the averaged model.
+
+        Leaving the block restores the rank's replica. Blocks may nest.
+        """
         try:
             self._enter_mean()
             yield

@@ -1,14 +1,16 @@
 """The documents show objects under their public paths, since a release promises every path that it shows."""
 
+import ast
 import pkgutil
 import re
 from importlib import import_module
 
 import pytest
 
-from docs.extension import api
+from docs.extension import api, source
 from docs.extension.source import ROOT
 from dsgd._moved import MOVED, SINCE_0_3, SINCE_0_4
+from tests.helpers.api import MAIN_ENTRIES
 
 REFERENCE = "".join(page.read_text("utf-8") for page in (ROOT / "docs" / "reference" / "api").rglob("*.md"))
 PACKAGES = sorted(
@@ -17,41 +19,7 @@ PACKAGES = sorted(
     for file in (ROOT / top).rglob("__init__.py")
 )
 # Helpers that keep the module under which 0.3.0 showed them. Add no name here; export it from its package.
-IN_MODULES = {
-    "dsgd.ensemble.objective": "Network Tilted network",
-    "dsgd.ensemble.params": "stack moved_over combined by_blocks mean leaf_norms leaf_dots scale_leaves norms_by_leaf"
-    " normalisation_names leaves_of shared_mask finite",
-    "dsgd.ensemble.perturbations": "cloud degree3 degree5 rotation antithetic",
-    "dsgd.ensemble.rng": "normal normal_rows",
-    "dsgd.gossip.strategies": "is_planned",
-    "dsgd.gradients.gradient": "expected sampled",
-    "dsgd.gradients.online_adaptation": "Prototypes calibrated Csfa Frozen Gossiping",
-    "dsgd.metrics.gradient_comparison": "by_monte_carlo beside_isotropic measure gradients_of_orders fitted_slope",
-    "dsgd.metrics.metric": "Judged",
-    "dsgd.reports.estimates": "estimates",
-    "dsgd.reports.graphs": "positions",
-    "dsgd.reports.plots": "traces look guarded legend_entries add_legend bars floats plain_log_ticks",
-    "dsgd.statistics": "Interval mean_interval t_interval shown nested_interval log_slope rank_correlation "
-    "equivalence_p outside_p holm finite",
-    "dsgd.storage.host": "environment machine versions git_commit checkout",
-    "dsgd.storage.run_folder": "check_format steps_of unit_of planned_steps is_finished default_folder valid_name "
-    "name_like",
-    "dsgd.storage.run_record": "is_running flat",
-    "dsgd.storage.snapshots": "snapshot_path snapshot_steps own_leaves write_leaves save_tensors load_tensors "
-    "read_leaves read_honest_leaves read_snapshot",
-    "dsgd.study.checks": "warn_of check_lists check_order check_replicas check_shared_batch changed check_replaced "
-    "check_own_split",
-    "dsgd.study.claims": "caveats",
-    "dsgd.study.histories": "Seeded seeds_of Sample sample one_a_seed select measurements available medians seeds "
-    "by_seed ends ladders mean ratios differences squared_mean percent power powers ends_by "
-    "reach median_curve band cell judged not_supported",
-    "dsgd.study.setting": "setting_line",
-    "dsgd.training.recipe.learning_rates": "fitted span_of",
-    "topologies.matrices": "as_csr",
-    "topologies.schedules": "gossips mixing topology_of",
-    "topologies.spectral": "lyapunov",
-    "topologies.weights": "metropolis_hastings uniform max_degree lazy fdla fmmc push_sum auto rule_used",
-}
+IN_MODULES = {"dsgd.ensemble.rng.normal_rows", "dsgd.metrics.metric.Judged"}
 
 
 def exports(package):
@@ -64,8 +32,7 @@ def unexported(text):
 
 
 def test_the_reference_shows_only_what_packages_export():
-    released = {f"{module}.{name}" for module, names in IN_MODULES.items() for name in names.split()}
-    assert unexported(REFERENCE) == released, "add a new object to the `__all__` of its package"
+    assert unexported(REFERENCE) == IN_MODULES, "add a new object to the `__all__` of its package"
 
 
 @pytest.mark.parametrize("name", ["dsgd.training.spec.RunSpec", "dsgd.training.modifiers.Modifier"])
@@ -74,13 +41,41 @@ def test_an_internal_class_is_neither_exported_nor_shown(name):
     assert name.rpartition(".")[2] not in REFERENCE
 
 
-def test_run_is_shown_with_its_inherited_members():
-    assert "\nRun.n: int\n" in api.objects("dsgd.Run")
+def test_a_class_shows_only_the_selected_members():
+    assert re.findall(r"^Run\..*", api.objects("dsgd.Run:n"), re.MULTILINE) == ["Run.n: int"]  # an inherited one
+    assert not re.search(r"\bRun\.(stepping|screened|scheme|loss_readers)\b", REFERENCE)
+    with pytest.raises(LookupError, match="with_setings"):
+        api.objects("dsgd.Run:with_setings")
 
 
-def test_an_object_is_shown_in_its_package():
-    assert api.public_path("dsgd.data.builtin.digits.Digits") == "dsgd.data.Digits"
-    assert api.public_path("dsgd.recording.trackers.track") == "dsgd.recording.track"
+def undocumented(parameters, docstring):
+    names = {parameter.partition(":")[0].strip("*/") for parameter in parameters} - {""}
+    return names - set(re.findall(r"^    \**(\w+): ", docstring, re.MULTILINE))
+
+
+@pytest.mark.parametrize("entry", MAIN_ENTRIES, ids=lambda entry: entry.name)
+def test_a_main_name_has_its_arguments_its_result_and_an_example(entry):
+    assert re.search(r"^(>>> |Example)", entry.docstring, re.MULTILINE)
+    functions = [member for member in entry.members if not api.is_property(member)]
+    if isinstance(entry.definition.node, ast.FunctionDef):
+        functions.append(entry.definition.node)
+    elif not entry.is_result:
+        assert undocumented(source.constructor(entry.definition) or [], entry.docstring) == set()
+
+    for function in functions:
+        docstring = ast.get_docstring(function)
+        parameters = source.parameters(function, method=function in entry.members)
+        assert undocumented(parameters, docstring) == set(), function.name
+        if ast.unparse(function.returns) != "None":
+            assert re.search(r"^(Return|Yield)", docstring, re.MULTILINE), function.name
+
+
+def test_the_reference_opens_with_few_names_and_lists_all_released_ones():
+    assert 40 <= len(MAIN_ENTRIES) <= 70
+    shown = set(re.findall(r"^### `([\w.]+)`", REFERENCE, re.MULTILINE))
+    for module, names in re.findall(r"^- \*\*`([\w.]+)`\*\*: (.*)", REFERENCE, re.MULTILINE):
+        shown |= {f"{module}.{name}" for name in re.findall(r"\w+", names)}
+    assert api.released_names() - shown == {"topologies"}
 
 
 def test_every_export_exists_and_hides_no_module():

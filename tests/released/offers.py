@@ -2,13 +2,15 @@
 
     python -m tests.released.offers NAMES > tests/released/VERSION/offers.json
 
-NAMES is a file with a dotted name a line, as a program imports it.
+It takes the entries of the API reference, and the further dotted names that the manual teaches from the file NAMES.
+The files of earlier releases keep their own names.
 """
 
 from __future__ import annotations
 
 import inspect
 import json
+import re
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -109,7 +111,26 @@ def written(offers: dict[str, dict[str, Any]]) -> str:
     return "{\n" + ",\n".join(tables) + "\n}\n"
 
 
+def documented_names() -> dict[str, dict[str, Any]]:
+    """The entries of the API reference, without the members and constructors that it hides."""
+    from docs.extension import api
+
+    names = {}
+    for page in sorted(api.FOLDER.glob("*.md")):
+        for entry in api.page_entries(page.name):
+            offer = names[entry.name] = described(found(entry.name))
+            if "methods" not in offer:
+                continue
+            shown = {member.name for member in entry.members} | set(re.findall(r"(?m)^    (\w+): ", entry.docstring))
+            offer["methods"] = {name: method for name, method in offer["methods"].items() if name in shown}
+            if entry.is_result:
+                offer["fields"] = [name for name in offer["fields"] if name in shown]
+                del offer["parameters"]
+    return names
+
+
 if __name__ == "__main__":
     names = Path(sys.argv[1]).read_text("utf-8").split()
-    offers = {"names": {name: described(found(name)) for name in names}, "commands": commands(), "parts": parts()}
+    taught = {name: described(found(name)) for name in names}
+    offers = {"names": taught | documented_names(), "commands": commands(), "parts": parts()}
     sys.stdout.write(written(offers))

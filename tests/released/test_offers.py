@@ -53,7 +53,8 @@ def test_a_changed_parameter_is_seen():
 @pytest.mark.parametrize(("version", "name"), NAMES)
 def test_a_documented_name_is_called_as_before(version, name):
     old, now = OFFERS[version]["names"][name], described(found(name))
-    assert changed(old.get("parameters", []), now.get("parameters", [])) == []
+    if "parameters" in old:
+        assert changed(old["parameters"], now.get("parameters", [])) == []
     assert set(old.get("fields", ())) <= set(now.get("fields", ()))
     methods = {
         method: changed(asked or [], now["methods"][method] or []) for method, asked in old.get("methods", {}).items()

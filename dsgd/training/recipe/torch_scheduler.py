@@ -97,19 +97,35 @@ class OwnScheduler:
 
 
 def per_epoch(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Make a run step a torch scheduler after each epoch: `learning_rate=per_epoch(partial(StepLR, step_size=30))`.
+    """Make a run step a PyTorch scheduler after each epoch, instead of after each step.
 
     Args:
         create: A function that takes a torch optimizer and returns the scheduler.
+
+    Returns:
+        A value for the setting `learning_rate`.
+
+    >>> import dsgd
+    >>> from torch.optim.lr_scheduler import ExponentialLR
+    >>> schedule = dsgd.training.per_epoch(lambda optimizer: ExponentialLR(optimizer, gamma=0.9))
+    >>> run = dsgd.Run(learning_rate=schedule, lr=0.1, epochs=3)
     """
     return _with_interval(create, "epoch")
 
 
 def per_round(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Make a run step a torch scheduler after each communication round, as `per_epoch` does after each epoch.
+    """Make a run step a PyTorch scheduler after each communication round, instead of after each step.
 
     Args:
         create: A function that takes a torch optimizer and returns the scheduler.
+
+    Returns:
+        A value for the setting `learning_rate`.
+
+    >>> import dsgd
+    >>> from torch.optim.lr_scheduler import ExponentialLR
+    >>> schedule = dsgd.training.per_round(lambda optimizer: ExponentialLR(optimizer, gamma=0.9))
+    >>> run = dsgd.Run(learning_rate=schedule, lr=0.1, rounds=10, local_steps=5)
     """
     return _with_interval(create, "round")
 

@@ -78,7 +78,7 @@ def mixing_time(slem: float) -> int | None:
 
 
 def effective_neighbours(W: AnyMatrix, gamma: float = 0.99) -> float:
-    """Return the effective number of neighbours n_W(gamma): from 1 (W = I) to n (W = J).
+    """Return the effective number of neighbours n_W(gamma): from 1 (no edges) to n (complete graph).
 
     n_W(gamma) = 1 / ((1 - gamma) mean_i Var x_i) for the random walk x <- W (sqrt(gamma) x + noise). For a symmetric W,
     mean_i Var x_i = (1/n) sum lambda^2 / (1 - gamma lambda^2). Vogels, Hendrikx and Jaggi 2022, "Beyond spectral gap",
@@ -108,17 +108,17 @@ def effective_neighbours(W: AnyMatrix, gamma: float = 0.99) -> float:
 def stationary_consensus(W: AnyMatrix, order: Order = "consensus") -> float:
     """Return S(W), the squared consensus distance of long training in units of lr^2 sigma^2.
 
-    With flat curvature and independent gradient noise of trace sigma^2, E Tr Xi -> lr^2 sigma^2 S(W). Xi is the
-    covariance of the replicas after a step, with the factor 1/n. S(W) is infinite if W is disconnected. Let
-    Q = Pi W Pi, Pi = I - J, and g be noise. By `order`:
+    This is the linear theory behind Zhu et al. 2023, arXiv 2306.02913. With flat curvature and independent gradient
+    noise of trace sigma^2, the expected trace of the replica covariance after a step tends to lr^2 sigma^2 S(W). That
+    covariance has the factor 1/n. S(W) is infinite if W is disconnected. Let all entries of J be 1/n:
 
-    - consensus, w <- W w - lr g(w): X = Q X Q^T + Pi, S = tr X / n; for a symmetric W, (1/n) sum_{k>=2} 1 / (1 -
-      lambda_k^2)
-    - adapt_then_combine, w <- W (w - lr g(w)): S = tr(Q X Q^T) / n, with lambda_k^2 in the numerator
-    - combine_then_adapt, w <- W w - lr g(W w): the stored w has the same S as in consensus. But the gradients are taken
-      at the mixed points W w, whose consensus distance is that of adapt_then_combine
+        P = I - J,  Q = P W P,  X = Q X Q^T + P
+        consensus           w <- W w - lr g(w)      S = tr(X) / n
+        adapt_then_combine  w <- W (w - lr g(w))    S = tr(Q X Q^T) / n
+        combine_then_adapt  w <- W w - lr g(W w)    S = tr(X) / n
+        for a symmetric W:  tr(X) = sum_{k>=2} 1 / (1 - lambda_k^2),  tr(Q X Q^T) = tr(X) - (n - 1)
 
-    Source: the linear theory behind Zhu et al. 2023, arXiv 2306.02913.
+    combine_then_adapt takes its gradients at the mixed points W w, whose S is that of adapt_then_combine.
 
     Args:
         W: The mixing matrix (n, n).
@@ -166,16 +166,16 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
     """Return the spectral properties that `dsgd topology show` prints, by name.
 
     Args:
-        topology: A `Topology`, or a networkx graph.
+        topology: A `Topology`, or a networkx graph. For a run's `topology`, use `schedule_facts`.
         W: Its mixing matrix. For a networkx graph the default is that of the rule `auto`.
         gamma: The decay for `effective_neighbours`.
 
     Returns:
-        n, edges, weights (the rule), spectral_gap, slem, mixing_time, effective_neighbours, gamma and
-        stationary_consensus. Values are None if they are infinite, unavailable or too expensive. If only the columns
-        of W sum to 1, there are also sums ("columns"); least_mass and most_mass, the extremes of n times the Perron
-        vector; and imbalance, their ratio. If only the rows sum to 1, there is sums ("rows"). In both cases
-        effective_neighbours and stationary_consensus are unavailable.
+        `n`, `edges`, `weights` (the rule), `spectral_gap`, `slem`, `mixing_time`, `effective_neighbours`, `gamma` and
+        `stationary_consensus`. Values are None if they are infinite, unavailable or too expensive. If only the columns
+        of W sum to 1, there are also `sums` ("columns"); `least_mass` and `most_mass`, the extremes of n times the
+        Perron vector; and `imbalance`, their ratio. If only the rows sum to 1, there is `sums` ("rows"). In both cases
+        `effective_neighbours` and `stationary_consensus` are unavailable.
 
     >>> import networkx as nx
     >>> import topologies

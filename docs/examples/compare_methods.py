@@ -15,7 +15,7 @@ def main(algorithms=ALGORITHMS, graphs=("ring", "exponential"), rates=(0.1, 0.3,
     tuned = dsgd.tune(run, algorithm=[*algorithms], topology=[*graphs], lr=rates, validation=300, out="runs/methods")
     found = dsgd.sweep(tuned, seed=range(seeds), out="runs/methods").on("wan")
 
-    print(found.latex(ACCURACY, "bytes_sent", rows=["algorithm", "topology"], percent=True))
+    print(found.tabulate(ACCURACY, "bytes_sent", rows=["algorithm", "topology"], percent=True).latex())
     print(found.to_target(ACCURACY, 0.85))
     for x in ("bytes", "epoch", "seconds"):
         found.plot(ACCURACY, x=x, hue="algorithm", style="topology", percent=True, out=f"over_{x}.png")

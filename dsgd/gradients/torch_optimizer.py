@@ -46,7 +46,7 @@ def wrap(
     `torch.autocast`. For 16-bit parameters the method computes in float32.
 
     Args:
-        gradient: The method, such as `Sam(rho=0.05)`.
+        gradient: The method as an object of `dsgd.gradients`, such as `Sam(rho=0.05)`; not its name.
         module: The model, with all its parameters of one dtype on one device.
         base: The optimizer of the model's parameters. LBFGS is not supported.
         seed: The seed of methods that draw random numbers.

@@ -301,7 +301,7 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         except InputError as error:
             if result.run is not None:
                 raise
-            raise InputError(f"{error}. This function takes the same keyword arguments as dsgd.load") from None
+            raise InputError(f"{error}. This function takes model=, data=, loss= and plugins=") from None
 
         def replicas() -> tuple[Run, Snapshot]:
             return run, finished_snapshot(run, result.params, result._steps(), device, result.model_record)

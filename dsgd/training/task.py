@@ -48,6 +48,7 @@ class Task:
 
     Args:
         data: The dataset, such as `(train, test)` or the result of `dsgd.data.from_torch`; by default `Digits`.
+            A dataset's name works only in the mapping.
         partition: The partition, as a name, a mapping or an object. By default all replicas sample from the whole
             training set, unless the data come as one dataset per client.
 

@@ -16,7 +16,7 @@ WITH_EXAMPLES = [
     for path in FILES
     if ">>> " in path.read_text(encoding="utf-8")
 ]
-MAIN = {"dsgd", *(f"{entry.definition.module}.{entry.definition.node.name}" for entry in MAIN_ENTRIES)}
+MAIN = {f"{entry.definition.module}.{entry.definition.node.name}" for entry in MAIN_ENTRIES}
 
 
 def test_there_are_examples():
@@ -32,7 +32,8 @@ def test_there_are_examples():
 def test_the_examples_of_a_module(module, tmp_path, monkeypatch):
     runner = doctest.DocTestRunner(verbose=False, optionflags=doctest.ELLIPSIS)
     for docstring in doctest.DocTestFinder().find(import_module(module)):
-        if docstring.name in MAIN:  # readers paste these examples, so the module's imports must not help
+        # Readers paste these examples, so the module's imports must not help.
+        if module == "dsgd" or {docstring.name, docstring.name.rpartition(".")[0]} & MAIN:
             docstring.globs = {"__name__": "__main__"}
         monkeypatch.chdir(mkdtemp(dir=tmp_path))
         runner.run(docstring)

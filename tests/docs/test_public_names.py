@@ -77,6 +77,15 @@ def test_the_reference_opens_with_few_names_and_lists_all_released_ones():
         shown |= {f"{module}.{name}" for name in re.findall(r"\w+", names)}
     assert api.released_names() - shown == {"topologies"}
 
+    taught = set()
+    for folder in ("start", "guides", "networks", "scale", "reference"):
+        text = "".join(page.read_text("utf-8") for page in (ROOT / "docs" / folder).glob("*.md"))
+        taught.update(re.findall(r"\b((?:dsgd|topologies)(?:\.\w+)+)\(", text))
+        for module, names in re.findall(r"from ((?:dsgd|topologies)[\w.]*) import ([\w, ]+)", text):
+            taught.update(f"{module}.{name}" for name in names.split(", "))
+    assert "dsgd.train" in taught
+    assert taught - shown == set()
+
 
 def test_every_export_exists_and_hides_no_module():
     for package in map(import_module, PACKAGES):

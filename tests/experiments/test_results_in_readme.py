@@ -192,4 +192,4 @@ def test_the_speed_in_readme_is_that_of_the_benchmark_of_whole_jobs():
     ratios = {job.replace("`", ""): f"{float(ratio):.1f}" for job, ratio in rows}
     text = " ".join((ROOT / "README.md").read_text("utf-8").split())
     assert f"ten epochs takes {ratios['epochs=10']} times as long" in text
-    assert f"take {ratios['steps=469']} times as long, or {ratios['steps=469 evaluation=light']} times" in text
+    assert f"469 steps that ratio is {ratios['steps=469']}, or {ratios['steps=469 evaluation=light']} with" in text

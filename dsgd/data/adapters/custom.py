@@ -76,6 +76,7 @@ def from_torch(
 
     Args:
         train: A Dataset, an IterableDataset, a DataLoader, any iterable of examples, or a function that returns one.
+            Wrap whole tensors x and y in a `TensorDataset`.
             An example is (x, y), (x1, x2, y), or a mapping of the model's arguments and "labels". x is a tensor, an
             array or a PIL image; uint8 is scaled to [0, 1], and such images get their channels first. Tokenised
             texts, mappings with "input_ids", may differ in length. Keys with text are kept as columns for partitions.

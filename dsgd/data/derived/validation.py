@@ -92,7 +92,7 @@ def with_validation(data: DataSource, validation: int | DataSource) -> DataSourc
     If you have three PyTorch datasets, pass `task=(train, validation, test)` instead.
 
     Args:
-        data: The dataset, such as the result of `from_torch`.
+        data: The dataset as an object, such as the result of `from_torch`; not a name or a tuple.
         validation: The number of training examples to hold out. Or a dataset whose test examples become the validation
             set, such as `from_torch(train, validation)`.
 

@@ -35,7 +35,7 @@ DOUBT = "the folder may hold the results of another model or other inputs"
 class Purpose(Enum):
     """A reason to open a folder, with the calls that have it."""
 
-    OPEN = "`dsgd.load(folder)`, also with `model=`, `data=` or `loss=`"
+    OPEN = "`dsgd.load(folder)`, also with `model=`, `task=` or `loss=`"
     LOAD = "`dsgd.load(folder, run)`"
     MEASURE = "`dsgd probe`, `dsgd landscape` and `dsgd spectrum`"
     REPEAT = "`dsgd.train(resume=True)`, before it shows or continues the run"

@@ -74,10 +74,11 @@ class Arm:
         diverged: A sentence for each seed that diverged. These seeds are excluded.
 
     >>> import dsgd
-    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=20)
-    >>> arm = dsgd.equivalence(run, seeds=2, batches=[16, 64]).arms[64]  # doctest: +SKIP
-    >>> explained = arm.values["share"]  # doctest: +SKIP
-    >>> explained.lo <= explained.estimate <= explained.hi  # doctest: +SKIP
+    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=4)
+    >>> found = dsgd.equivalence(run, seeds=2, lr_factors=[], points=1, examples=32, progress=False)
+    >>> arm = found.arms[32]  # the total batch size
+    >>> explained = arm.values["share"]
+    >>> explained.lo <= explained.estimate <= explained.hi
     True
     """
 

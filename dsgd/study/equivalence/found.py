@@ -75,11 +75,11 @@ class Found:
         folder: The folder with the runs and report.html; None without `out`.
 
     >>> import dsgd
-    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=20)
-    >>> found = dsgd.equivalence(run, seeds=2, batches=[16, 64])  # doctest: +SKIP
-    >>> exponent = found.power.estimate  # doctest: +SKIP
-    >>> figure = found.plot_comparison(out="comparison.pdf")  # doctest: +SKIP
-    >>> found.save("table.tex")  # doctest: +SKIP
+    >>> run = dsgd.Run(topology="ring", n=4, lr=0.5, batch_size=8, steps=4)
+    >>> found = dsgd.equivalence(run, seeds=2, batches=[16, 64], lr_factors=[], points=1, examples=32, progress=False)
+    >>> exponent = found.power.estimate
+    >>> figure = found.plot_comparison(out="comparison.svg")
+    >>> found.save("table.tex")
     """
 
     answer: str

@@ -125,9 +125,9 @@ class Tuned(Mapping[Key, Run]):
         return plain_table(heads, rows)._html(title, calls)
 
     def __repr__(self) -> str:
-        lines = [
-            f"{self.column} on held-out examples, by {'learning rate' if self._setting in RATES else self._setting}"
-        ]
+        examples = "" if self.column.startswith("train_") else " on held-out examples"
+        setting = "learning rate" if self._setting in RATES else self._setting
+        lines = [f"{self.column}{examples}, by {setting}"]
         for arm, choice in self.choices.items():
             lines.append(f"{arm} {self._setting}={choice.rate:g}  ({format_scores(choice, self._sign)})".strip())
         return "\n".join(lines)

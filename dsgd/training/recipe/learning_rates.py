@@ -251,6 +251,7 @@ class Warmup:
         floor: The factor at step 0.
         warmup_epochs: The epochs of the warm-up, in place of `warmup`.
 
+    >>> from dsgd.training import Constant, Warmup
     >>> [Warmup(Constant(2.0), warmup=2, floor=0.5).at(step, 4) for step in range(4)]
     [1.0, 1.5, 2.0, 2.0]
     """

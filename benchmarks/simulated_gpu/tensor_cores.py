@@ -7,6 +7,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from .convolutions import safe_kernel
+
 # The flag of each operation, and the places of its factors. Products with a vector never use TF32.
 FACTORS = {
     "mm": ("matmul", (0, 1)),
@@ -24,9 +26,10 @@ def with_rounded_factors(operation: Any, args: Any) -> Any:
     """Return the kernel for this call. The flags count now, and not when a graph repeats it."""
     kind, places = FACTORS.get(operation.overloadpacket.__name__.rstrip("_"), ("", ()))
     dense = all(args[i].dtype == torch.float32 and args[i].layout == torch.strided for i in places)
+    kernel = safe_kernel(operation, args)
     if not (places and dense and _allowed(kind)):
-        return operation
-    return lambda *given, **named: operation(*(tf32(x) if i in places else x for i, x in enumerate(given)), **named)
+        return kernel
+    return lambda *given, **named: kernel(*(tf32(x) if i in places else x for i, x in enumerate(given)), **named)
 
 
 def tf32(tensor: Tensor) -> Tensor:

@@ -50,6 +50,8 @@ ENDINGS = (".pdf", ".svg", ".png")
 LOWEST, WIDEST = 0.72, 2.4  # a panel's height by its width, and inches of the height at most
 FLATTEST = 1.8  # inches of the height at least, however many panels share the width
 AXIS, LETTER = 0.35, 0.06  # inches of the x-axis with its label, and of a letter in a label
+Y_AXIS = 0.6  # inches of the y-axis with its ticks and label
+SHORT_LABEL = 24  # letters of an x-label that always stays on one line
 FEW_MARKERS = 5  # of a curve whose dashes must stay visible
 PRINTED = STYLE | {
     "font.size": 8,
@@ -226,6 +228,7 @@ def drawn(
             note = "\n".join(fill(text, int(width / CHARACTER)) for text in notes)
             drawing.suptitle(note, fontsize=6.5)
             lines += len(note.splitlines())
+        lines += _wrap_xlabels(drawing.axes, width / columns)
         drawing.set_figheight(height or tall + LINE * lines)
         room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS) / LETTER)
         _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room)
@@ -320,10 +323,18 @@ def draw_for_page(panels: Sequence[Panel], title: str, caption: str, explained: 
         return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), notes=notes), title, caption.strip())
 
 
-def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
-    """Break the labels of the axes into lines, given the letters that fit along each."""
+def _wrap_xlabels(every: Sequence[Axes], panel_width: float) -> int:
+    """Break long x-labels to the width of their axes. Return the most lines that a label has gained."""
+    letters = max(int((panel_width - Y_AXIS) / LETTER), 10)
     for axes in every:
-        axes.set_xlabel(fill(axes.get_xlabel(), max(across, 24), break_long_words=False))
+        if len(axes.get_xlabel()) > SHORT_LABEL:
+            axes.set_xlabel(fill(axes.get_xlabel(), letters, break_long_words=False))
+    return max(axes.get_xlabel().count("\n") for axes in every)
+
+
+def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
+    """Break the titles and y-labels into lines, given the letters that fit along each."""
+    for axes in every:
         # A title breaks only between its settings.
         axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", axes.get_title("left"), re.S)))
         axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))

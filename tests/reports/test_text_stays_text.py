@@ -80,3 +80,14 @@ def flip(probability=0.5):
 def test_a_list_of_parts_is_one_setting(lists, expected):
     configs = [{"augment": parts} for parts in lists]
     assert with_whole_lists(differences(configs)[0], configs) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("width", [3.25, 6.75])
+def test_long_labels_stay_inside_the_figure(width):
+    xlabel = "simulated seconds on custom, step_time 50 ms, latency 20 ms, bandwidth 1 Mbit/s"
+    drawing = drawn([Panel(xlabel, "test accuracy of the worst replica", SERIES)] * 2, width)
+    drawing.canvas.draw()
+    right = drawing.axes[-1]
+    assert right.xaxis.label.get_window_extent().x1 <= drawing.bbox.x1
+    assert right.yaxis.label.get_window_extent().y1 <= drawing.bbox.y1

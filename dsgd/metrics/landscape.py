@@ -98,7 +98,10 @@ def principal_axes(rows: Tensor) -> Tensor:
 
 def with_signs(axes: Tensor) -> Tensor:
     """Fix the signs of the axes (k, d), so that the largest number of each is positive."""
-    largest = axes.gather(1, axes.abs().argmax(dim=1, keepdim=True))
+    # The biases of two classes have opposite entries. The first counts, or rounding would mirror the landscape.
+    sizes = axes.abs()
+    is_largest = sizes >= (1 - 1e-5) * sizes.amax(dim=1, keepdim=True)
+    largest = axes.gather(1, is_largest.byte().argmax(dim=1, keepdim=True))
     return axes * largest.sign()
 
 

@@ -14,7 +14,7 @@ import dsgd
 from dsgd.data import NoData
 from dsgd.ensemble.kernels import vmap
 from dsgd.ensemble.rng import normal
-from dsgd.metrics.landscape import KINDS
+from dsgd.metrics.landscape import KINDS, with_signs
 from dsgd.models import Quadratic
 from dsgd.reports.landscapes import caption_of, draw_landscapes
 from dsgd.reports.models import MeasuredRun
@@ -86,7 +86,12 @@ def plain_directions(result, kind, x, y, seed):
     else:
         replicas = torch.stack([plain_loss(result.model(j), x, y)[0] for j in range(result.run.n)])
         axes = torch.linalg.svd(replicas - centre).Vh
-    return [axis * axis[axis.abs().argmax()].sign() for axis in axes[:2]]
+    return [axis * axis[axis.abs().isclose(axis.abs().max())][0].sign() for axis in axes[:2]]
+
+
+def test_rounding_does_not_mirror_an_axis_with_opposite_entries():
+    axes = torch.tensor([[0.1, -0.7, 0.7000001], [0.1, -0.7000001, 0.7], [0.1, -0.6, 0.7]])
+    assert with_signs(axes)[:, 0].sign().tolist() == [-1, -1, 1]
 
 
 def normalized_net():

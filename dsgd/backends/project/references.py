@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pickle
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -58,17 +57,17 @@ def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> Referen
     return found
 
 
-def _create_walk(known: set[Reader]) -> _Walk:
+def _create_walk(known: set[Reader]) -> Any:
     """Return a walk on top of Ray's cloudpickle, which is imported here so that this module needs no Ray."""
     cloud_pickler = import_module("ray.cloudpickle").CloudPickler
     return type("CloudWalk", (_Walk, cloud_pickler), {})(known)
 
 
-class _Walk(pickle.Pickler):
-    """A pickler that writes nothing, and notes what it meets. `_create_walk` completes it."""
+class _Walk:
+    """A mixin for a pickler that writes nothing, and notes what it meets."""
 
     def __init__(self, known: set[Reader]) -> None:
-        super().__init__(SimpleNamespace(write=lambda data: None))
+        super().__init__(SimpleNamespace(write=lambda data: None))  # type: ignore[call-arg]  # the pickler's
         self.known = known
         self.found = References()
         self.texts: set[str] = set()
@@ -97,7 +96,7 @@ class _Walk(pickle.Pickler):
         elif hasattr(value, "__dict__"):
             folders = folders_of({str(name): one for name, one in vars(value).items()})
             self.found.folders.update(folder for name, folder in folders.items() if not OUTPUTS.search(name))
-        return super().reducer_override(value)
+        return super().reducer_override(value)  # type: ignore[misc]  # the pickler's
 
     def _note_text(self, text: str) -> None:
         # A bare word, such as the name of an attribute, may match a file by chance.

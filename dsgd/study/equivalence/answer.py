@@ -300,7 +300,7 @@ def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     changed = [arm for arm in trained if change_of(value_of(arm, TWIN_RATIO))]
     explained = [arm for arm in changed if is_within(value_of(arm, SHARE), MOST, 1 / MOST)]
     if not changed:
-        clauses = [f"D-SGD has no clear sharpness difference{against} for SAM to explain"]
+        clauses = [f"D-SGD has no clear sharpness difference{against} to explain"]
     elif not explained:
         clauses = [f"SAM is not shown to match any sharpness difference{against}", "SAM is not shown to match D-SGD"]
     else:

@@ -68,6 +68,8 @@ class OnGpu(Threads):
 def test_simulated_peers_cost_a_worker_what_real_ones_do(monkeypatch):
     # The noise of simulated peers sends `explained` to float64, its dearest path. The real workers must take it too.
     monkeypatch.setattr("dsgd.metrics.explained.CLEAR_IN_FLOAT32", 1e30)
+    # Likewise, simulated peers assume that the workers' twins have drifted apart, as they may on GPUs.
+    monkeypatch.setattr("dsgd.metrics.peers.Peers.common", lambda peers, row: peers.agreed(row))
     run = equivalence_run(4, "baseline", model=NARROW)
 
     def work(worker):

@@ -12,7 +12,7 @@ from tests.helpers.hosts import PATIENT
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 
-PAUSE = 0.02  # seconds of each call of a slow model or loader
+PAUSE = 0.1  # seconds of each call of a slow model or loader
 MODELS = f'''
 import logging, os, socket, time, warnings
 from pathlib import Path

@@ -20,4 +20,4 @@ for weights in ("edge_weights", "shard_size"):
     nodes = result.nodes
     for name, indices, loss, row in zip(nodes.names, nodes.indices, nodes.own_loss, result.mixing_matrix(0)):
         print(name, len(indices), f"{loss:.8f}", *(f"{weight:.8f}" for weight in row))
-    print(f"{result.model('Tokyo')(torch.eye(5, dtype=torch.float64)).norm():.8f}")
+    print(f"{result.model('Tokyo').cpu()(torch.eye(5, dtype=torch.float64)).norm():.8f}")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.data import DataSet, Examples
-from dsgd.ensemble.modules.outline import Outline, outline_of
+from dsgd.ensemble.modules.outline import Outline, outline_of, texts_of
 from dsgd.ensemble.modules.tensors import layout_of, saved_names, trained
 from dsgd.errors import ConfigError
 from dsgd.models.model import is_users
@@ -67,5 +67,5 @@ def check_saved_weights(known: OpenRun, leaves: Mapping[str, Tensor]) -> Outline
         )
     outline = {name: value for name, value in outline_of(module).items() if name not in leaves}
     if known.run.pretraining != Scratch():  # the recorded tensors are those from before the initial weights
-        return {name: value for name, value in outline.items() if isinstance(value, str)}
+        return texts_of(outline)
     return outline

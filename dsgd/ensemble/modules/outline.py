@@ -21,7 +21,7 @@ def outline_of(module: nn.Module) -> Outline:
     """Return torch's layers and other layers' plain attributes as texts, and a checksum of each untrained tensor."""
     outline: Outline = {}
     for path, layer in module.named_modules():
-        if type(layer).__module__.startswith("torch.nn."):
+        if is_torch_layer(layer):
             outline[path] = f"{type(layer).__name__}({layer.extra_repr()})"
             continue
         for name, value in vars(layer).items():
@@ -37,6 +37,15 @@ def outline_of(module: nn.Module) -> Outline:
             sample = values[:: 1 + len(values) // SAMPLED].cpu().double().nan_to_num(0, 0, 0)
             outline[name] = float(sample.cumsum(0).abs().mean())  # which depends on signs and order
     return outline
+
+
+def is_torch_layer(layer: nn.Module) -> bool:
+    return type(layer).__module__.startswith("torch.nn.")
+
+
+def texts_of(outline: Outline) -> Outline:
+    """Return an outline without its checksums."""
+    return {name: value for name, value in outline.items() if isinstance(value, str)}
 
 
 def differences(recorded: Mapping[str, object], present: Outline) -> list[str]:

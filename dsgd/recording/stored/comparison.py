@@ -19,7 +19,7 @@ from dsgd.data.changes import files_of
 from dsgd.ensemble.modules import outline
 from dsgd.errors import UserError
 from dsgd.introspection.digests import HASHED, UNREADABLE, digest
-from dsgd.introspection.own_code import code_digest
+from dsgd.introspection.own_code import code_digest, is_installed
 from dsgd.recording import identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.stored.evidence import Evidence, Pairs
@@ -294,6 +294,10 @@ def _given_code(evidence: Evidence, code: UserCode) -> Differences:
             yield Difference(Kind.PLUGIN, option, then=name, now=object_name(given))
         if option in code.homes or recorded.get("sha256") == digest(given):
             continue
+        if is_installed(definition_of(given).__module__):  # whose files no folder records
+            if option != "model" or not _has_recorded_layers(given, evidence):
+                yield Difference(Kind.PLUGIN, f"the {option} {object_name(given)}", "differs, or cannot be compared")
+            continue
         try:
             file = inspect.getfile(definition_of(given))
             sources[file] = Path(file).read_bytes()
@@ -302,6 +306,15 @@ def _given_code(evidence: Evidence, code: UserCode) -> Differences:
     for file, source in sources.items():
         if hashlib.sha256(source).hexdigest() not in hashes and code_digest(source) not in hashes:
             yield Difference(Kind.PLUGIN, file, "differs from the recorded source files")
+
+
+def _has_recorded_layers(model: Any, evidence: Evidence) -> bool:
+    """True for a module of only PyTorch's layers, if these are the trained ones. Its initial weights may differ."""
+    if isinstance(model, type) or not hasattr(model, "modules"):
+        return False
+    if not all(map(outline.is_torch_layer, model.modules())):
+        return False
+    return outline.texts_of(outline.outline_of(model)) == outline.texts_of(evidence.identity.outline)
 
 
 def _script(opened: OpenRun) -> Differences:

@@ -148,4 +148,5 @@ def load_call(folder: Path, config: Mapping[str, Any], lacking: Collection[str] 
                     option == "model" and name.isidentifier() and not iskeyword(name) and name not in NO_CLASSES
                 )
                 arguments[option] = name if is_own_name else option
-    return f"dsgd.load({str(folder)!r}, {', '.join(f'{option}={text}' for option, text in arguments.items())})"
+    keywords = [f"{SETTINGS.get(option, option)}={text}" for option, text in arguments.items()]
+    return f"dsgd.load({str(folder)!r}, {', '.join(keywords)})"

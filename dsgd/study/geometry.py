@@ -21,7 +21,7 @@ from dsgd.reports.spectra import NODES, draw_spectra
 from dsgd.storage.run_record import read_record
 from dsgd.study.analysis.figure import finished_figure
 from dsgd.study.analysis.first_seeds import first_seeds, labelled, of_equivalence
-from dsgd.study.analysis.one_run import load
+from dsgd.study.analysis.one_run import is_dataset_name, load
 from dsgd.study.analysis.outcomes import diverged
 from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.found import Found
@@ -99,7 +99,7 @@ def plot_landscapes(
         labels: Replacements for the names of runs and models, such as `{"ring": "Ring"}`.
         device: The torch device to compute on, such as "cuda".
         ax: Matplotlib axes to draw on, or a sequence with one per panel.
-        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `data`, `loss`
+        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `task`, `loss`
             and `plugins` of `dsgd.load`.
 
     Returns:
@@ -146,7 +146,7 @@ def plot_spectra(
         labels: Replacements for the names of runs and models, such as `{"ring": "Ring"}`.
         device: The torch device to compute on, such as "cuda".
         ax: Matplotlib axes to draw on, or a sequence with one per panel.
-        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `data`, `loss`
+        loading: Settings that select runs, such as `seed=1`. For folders, also the arguments `model`, `task`, `loss`
             and `plugins` of `dsgd.load`.
 
     Returns:
@@ -272,10 +272,18 @@ def _check_out(out: str | Path | None) -> None:
         check_ending(Path(out), ENDINGS)
 
 
+def _custom_code(loading: Mapping[str, Any], sources: Sequence[Source]) -> dict[str, Any]:
+    """Return the keywords that bring custom code to `dsgd.load`. The other keywords select runs."""
+    names = ["model", "data", "loss", "plugins"]
+    keys = [key for source in sources if isinstance(source, Results) for key in source]
+    sweeps_task = any("task" in dict(key.settings) for key in keys)
+    if not (sweeps_task or "data" in loading or is_dataset_name(loading.get("task"))):
+        names.append("task")
+    return {name: value for name, value in loading.items() if name in names}
+
+
 def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mapping[str, Any]) -> list[FinishedRun]:
     """Return the runs that the first argument of the functions above names."""
-    code = {name: value for name, value in loading.items() if name in ("model", "data", "loss", "plugins")}
-    settings = {name: value for name, value in loading.items() if name not in code}
     given: list[Any]
     if isinstance(runs, Mapping) and not isinstance(runs, Results):
         titles, given = [*map(str, runs)], [*runs.values()]
@@ -287,9 +295,11 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
             wanted = "the result of dsgd.train, dsgd.sweep or dsgd.equivalence, or a folder"
             raise bad_value("runs", type(one).__name__, wanted)
     given = [one._trained_runs() if isinstance(one, Found) else one for one in given]
+    code = _custom_code(loading, given)
+    settings = {name: value for name, value in loading.items() if name not in code}
     has_results = any(isinstance(one, Results) for one in given)
     if settings and not has_results and not any(holds_runs(Path(one)) for one in given if isinstance(one, str | Path)):
-        wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
+        wanted = "model, task, loss or plugins: settings select among the runs of a sweep"
         raise ConfigError(f"{next(iter(settings))}: got it for single runs; expected {wanted}")
 
     def of_result(label: str, result: Result) -> FinishedRun:
@@ -301,7 +311,7 @@ def _finished_runs(runs: Runs, device: str | torch.device | None, loading: Mappi
         except InputError as error:
             if result.run is not None:
                 raise
-            raise InputError(f"{error}. This function takes model=, data=, loss= and plugins=") from None
+            raise InputError(f"{error}. This function takes the same keyword arguments as dsgd.load") from None
 
         def replicas() -> tuple[Run, Snapshot]:
             return run, finished_snapshot(run, result.params, result._steps(), device, result.model_record)

@@ -143,6 +143,23 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_new_module_of_torchs_layers_opens_without_a_warning():
+    def net(*last):
+        return nn.Sequential(nn.Linear(5, 4), nn.BatchNorm1d(4), nn.Linear(4, 2), *last)
+
+    data = torch.randn(40, 5), torch.arange(40) % 2
+    dsgd.train(model=net(), task=(data, data), n=2, batch_size=4, steps=1, out="a")
+    dsgd.load("a", model=net())
+    with pytest.warns(UserWarning, match="the model Sequential differs"):
+        dsgd.load("a", model=net(nn.Tanh()))
+    with pytest.raises(dsgd.UserError, match="task=data"):
+        dsgd.plot_spectra("a", model=net())
+    (axes,) = dsgd.plot_spectra("a", model=net(), task=(data, data), products=2, examples=8).axes
+    assert len(axes.lines) == 1
+
+
+@pytest.mark.slow
 def test_one_run_of_many_opens(fresh_command, own):
     words = ["equivalence", "--seeds=2", "--points=1", "--examples=8", "--lr-factors=2", "--no-baseline"]
     fresh_command(*words, *CODE, *SHORT, "--workers=1", "--out", "a")

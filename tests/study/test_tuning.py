@@ -86,7 +86,8 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     wanted = [{"algorithm": name, "seed": seed, "lr": rates[name]} for name in rates for seed in arms["seed"]]
     assert dict(tuned) == {Key(**one).without(["lr"]): least_squares(**one) for one in wanted}
     assert "test_accuracy_mean_model on held-out" in str(tuned)
-    assert "held-out" not in str(dsgd.study.Tuned(tuned, tuned.choices, "train_loss_mean_model", -1))
+    for column in ("train_loss_mean_model", "consensus_distance"):
+        assert "held-out" not in str(dsgd.study.Tuned(tuned, tuned.choices, column, -1))
     assert f"algorithm=consensus lr={ring:g}  (0.0125: " in str(tuned)
 
     # The score is the accuracy on the last quarter of the training examples, with the seed of the tuning.

@@ -167,7 +167,7 @@ def candidate_tasks(code: UserCode, recorded: Mapping[str, Any]) -> list[Task]:
         candidates.append(task_of({"name": own.data, "partition": recorded["partition"]}))
     except UserError as error:
         if not isinstance(given, Task):
-            raise ConfigError(f"{error}; for a custom partition, give data=dsgd.Task(data, partition)") from None
+            raise ConfigError(f"{error}; for a custom partition, give task=dsgd.Task(data, partition)") from None
         candidates.append(given)
     return candidates
 

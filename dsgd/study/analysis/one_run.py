@@ -62,8 +62,7 @@ def load(
     >>> model = result.model()
     """
     path = Path(folder)
-    is_name = isinstance(task, str) and ".py" not in task
-    if data is None and not is_name:
+    if data is None and not is_dataset_name(task):
         data = task
     elif task is not None:
         settings["task"] = task
@@ -79,11 +78,16 @@ def load(
                 settings[name] = code.pop(name)
         path = _selected(path, settings, code)
     elif settings and has_config(path):
-        wanted = "model, data, loss or plugins: settings select among the runs of a sweep"
+        wanted = "model, task, loss or plugins: settings select among the runs of a sweep"
         raise ConfigError(f"{next(iter(settings))}: got it for the single run {path}; expected {wanted}")
     if run is not None:
         return into_folder.load(path, run)
     return into_folder.result_in(path, None, code, files)
+
+
+def is_dataset_name(task: Any) -> bool:
+    """True for a `task` that selects among the runs of a sweep, and brings no custom data."""
+    return isinstance(task, str) and ".py" not in task
 
 
 def _selected(folder: Path, settings: Mapping[str, Any], code: Mapping[str, Any]) -> Path:

@@ -125,7 +125,8 @@ class Tuned(Mapping[Key, Run]):
         return plain_table(heads, rows)._html(title, calls)
 
     def __repr__(self) -> str:
-        examples = "" if self.column.startswith("train_") else " on held-out examples"
+        is_held_out = "test_" in self.column or "validation_" in self.column
+        examples = " on held-out examples" if is_held_out else ""
         setting = "learning rate" if self._setting in RATES else self._setting
         lines = [f"{self.column}{examples}, by {setting}"]
         for arm, choice in self.choices.items():

@@ -48,8 +48,8 @@ class Problem(str):
 class UserError(Exception):
     """The base class of errors that you can correct, such as an invalid setting.
 
-    The message says what was given and what is expected. Its subclasses include `InputError`, `BackendError` and
-    `dsgd.study.StudyError`.
+    The message says what was given and what is expected. Catch this class for its subclasses too, such as `InputError`,
+    `BackendError` and `StudyError`.
 
     Attributes:
         key: The dotted setting or the argument that is invalid; empty if the error names none.

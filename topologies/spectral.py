@@ -172,10 +172,10 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
 
     Returns:
         `n`, `edges`, `weights` (the rule), `spectral_gap`, `slem`, `mixing_time`, `effective_neighbours`, `gamma` and
-        `stationary_consensus`. Values are None if they are infinite, unavailable or too expensive. If only the columns
-        of W sum to 1, there are also `sums` ("columns"); `least_mass` and `most_mass`, the extremes of n times the
-        Perron vector; and `imbalance`, their ratio. If only the rows sum to 1, there is `sums` ("rows"). In both cases
-        `effective_neighbours` and `stationary_consensus` are unavailable.
+        `stationary_consensus` (a dict by update order). Values are None if they are infinite, unavailable or too
+        expensive. If only the columns of W sum to 1, there are also `sums` ("columns"); `least_mass` and `most_mass`,
+        the extremes of n times the Perron vector; and `imbalance`, their ratio. If only the rows sum to 1, there is
+        `sums` ("rows"). In both cases `effective_neighbours` and `stationary_consensus` are unavailable.
 
     >>> import networkx as nx
     >>> import topologies

@@ -133,8 +133,8 @@ class Topology:
     def matrix(self) -> MixingMatrix:
         """Return the mixing matrix W (n, n), whose `toarray()` is a NumPy array.
 
-        It is a Mean if all entries are 1/n, an Identity if no replica has neighbours, else Sparse. The weights
-        shard_size are always Sparse, and only the topology of a run knows them.
+        Its class is `Mean` if all entries are 1/n, `Identity` if no replica has neighbours, and otherwise `Sparse`.
+        The rule `shard_size` always gives `Sparse`, and needs a run's data: use `dsgd.Result.mixing_matrix`.
         """
         return _matrix_by_shards(self) if uses_shards(self) else _matrix(self)
 

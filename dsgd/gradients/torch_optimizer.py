@@ -154,7 +154,7 @@ class Wrapped(Optimizer):
             y: The labels (B,) of a mini-batch.
 
         Returns:
-            The loss, for most methods that before the step.
+            The loss. For most methods it is the loss before the step.
         """
         if y is None and vars(self).pop("found_inf", None) is not None:
             raise InputError(

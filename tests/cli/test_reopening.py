@@ -144,7 +144,9 @@ def test_another_source_warns_and_other_shapes_are_refused(fresh_command, own):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("error::UserWarning")
-def test_a_new_module_of_torchs_layers_opens_without_a_warning():
+def test_a_new_module_of_torchs_layers_opens_without_a_warning(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
     def net(*last):
         return nn.Sequential(nn.Linear(5, 4), nn.BatchNorm1d(4), nn.Linear(4, 2), *last)
 

@@ -49,8 +49,10 @@ class Arm:
             "both failed" or "diverged". A worse result may come from slower fitting, which the training accuracy shows.
         flatness: D-SGD's final model against centralized training's at the same learning rate: "flatter", "sharper",
             "equal", "unclear" or "unknown".
-        values: The quantities by name, such as `share` (the fraction explained) and `sharpness_dsgd`. Each has an
-            `estimate`, the 95 % confidence limits `lo` and `hi`, and the number of seeds `n`.
+        values: The quantities by name, such as `share` (the fraction explained) and `compared_sharpness_dsgd`. Each has
+            an `estimate`, the 95 % confidence limits `lo` and `hi`, and the number of seeds `n`. In these names,
+            `centralized_x1` is centralized training, whereas `centralized` alone is the fair twin. The answer's
+            sharpness ratio is `sharpness_ratio_vs_centralized_x1`, and `sharpness_ratio_dsgd` is another quantity.
         course: Like `values`, by name and step, for the quantities that are evaluated during training.
         by_seed: The numbers behind `values`, by seed and name.
         course_by_seed: The numbers behind `course`, by seed, name and step.
@@ -62,7 +64,7 @@ class Arm:
         scale: The scale of the weights at which the sharpness is compared: "fixed", "partly fixed" or "trained";
             "plain" for a model without normalization.
         seeds_needed: For each undecided question ("generalisation", "flatness", "SAM"), the estimated total number of
-            seeds that would decide it; None if no feasible number would.
+            seeds that would decide it; None if no feasible number would. Below five seeds the estimate is rough.
         limited_by_test_set: True if the test result is undecided, and would probably stay so with any number of seeds.
         test_examples: The size of the test set that the confidence intervals of differences cover; 0 if they cover only
             the seeds.

@@ -155,7 +155,7 @@ class Found:
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def plot(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Plot the fraction that SAM explains, and the sharpness during training.
+        """Plot the fraction that SAM explains, and the sharpness during training or, with `batches`, by batch size.
 
         Args:
             out: A PDF, SVG or PNG file to write.

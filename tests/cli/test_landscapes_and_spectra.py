@@ -414,6 +414,17 @@ def test_python_draws_results_and_folders_of_a_module(tmp_path):
         dsgd.plot_spectra([ring, dsgd.train(task="xor", n=4, steps=1)], products=2, examples=8, twins=[])
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_datasets_name_selects_in_a_sweep_over_tasks(tmp_path):
+    swept = dsgd.sweep(task=["digits", "xor"], n=2, steps=1, out=tmp_path / "tasks")
+    largest = swept.result(task="xor").measure("spectrum", products=2, examples=8)["spectrum_lambda_max"]
+    for runs in (swept, tmp_path / "tasks"):
+        (axes,) = dsgd.plot_spectra(runs, task="xor", products=2, examples=8).axes
+        assert len(axes.lines) == 1
+        assert f"{largest:.3g}" in [text.get_text() for text in axes.texts]
+
+
 @pytest.mark.parametrize("command", ["landscape", "spectrum"])
 def test_a_run_without_its_log_is_refused_in_a_sentence(dsgd_command, command):
     Path("run").mkdir()

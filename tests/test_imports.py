@@ -28,7 +28,8 @@ assert main(["list", "models"]) == 0
 assert main(["run", "task=digits", "task.partition=shards", "batch_size=1000"]) == 2
 """
 TRAINED = ["run", "task=digits", "model=cnn", "steps=1", "batch_size=2", "topology.n=2"]
-TRAINED += ["metrics=[consensus,accuracy,stability_edge]"]  # the defaults, and Hessian-vector products
+# The default metrics, and Hessian-vector products.
+TRAINED += ["metrics=[consensus, accuracy, {name: stability_edge, examples: 8, products: 2}]"]
 EMPTY_FOLDER = "import os, tempfile; os.chdir(tempfile.mkdtemp())"
 
 LIGHT = {  # code -> what it must not load

@@ -114,6 +114,8 @@ def shortened_script(script):
     script = re.sub(r"examples=\d+", "examples=8", script)
     script = script.replace("runs, seeds=2", "runs, seeds=1")
     script = script.replace("steps=2000", "steps=40")
+    script = script.replace("lr=[0.5, 1, 2], seed=[10, 11]", "lr=[0.5, 1], seed=[10], widen=0")
+    script = script.replace("tuned, seed=range(1, 4)", "tuned, seed=[1]")
     return re.sub(r"(dsgd\.equivalence\(.*)points=\d+", r"\1points=1, lr_factors=()", script)
 
 

@@ -154,6 +154,22 @@ def test_a_residual_that_is_lost_in_sampling_error_gets_a_note(small):
     assert re.search("At 1 of 4 points .* as low as 40 %", notes)
 
 
+@pytest.mark.parametrize(
+    ("settings", "columns", "said"),
+    [
+        ({}, {"explained_statistics": "batch statistics"}, "gradients use batch statistics"),
+        ({}, {"explained_common_unresolved": "rounding"}, "On the common loss"),
+        ({}, {"edge_residual": 1.0}, "has not converged"),
+        ({"augment": "flip"}, {}, "without augmentation"),
+        ({"algorithm": "combine_then_adapt"}, {}, "before the replicas mix"),
+    ],
+)
+def test_a_limit_of_the_measurement_gets_a_note(small, settings, columns, said):
+    histories = [[row | columns for row in history(seed)] for seed in range(2)]
+    notes = notes_of(Plan(small(**settings)), [arm_of(16, histories, TWINS)], histories)
+    assert any(said in note for note in notes)
+
+
 def test_a_note_counts_the_runs_without_a_shrunk_fraction(small):
     histories = [history(seed) for seed in range(3)]
     for rows, fraction in zip(histories, (0.93, None, None), strict=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
@@ -53,7 +54,8 @@ UNRESOLVED = {
 
 def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
     """Yield the notes that apply to these runs."""
-    run, rows = plan.run, [row for history in histories for row in history]
+    run = plan.run
+    rows = [*chain.from_iterable(histories)]
     if stopping_rule(run):
         yield f"Early stopping is off: the comparison needs all {run.steps} steps of every run."
     yield from release_notes(plan)
@@ -61,28 +63,56 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     if len(plan.batches) > 1 and (scaling := later_setting(run, "lr_scaling")):
         yield f"The learning rate follows the batch size by the run's lr_scaling ({scaling.name})."
     for arm in arms:
-        at = f" at total batch size {arm.batch}" * (len(arms) > 1)
-        if arm.diverged:
-            yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
-        yield from _of_failures(arm, at)
-        yield from _of_comparison(arm, at)
-        yield from _of_far_seeds(arm, at)
-        if BASELINE in arm.diverged_twins:
-            yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
-        if plan.baseline and BASELINE not in arm.twins:
-            yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."
+        at = f" at total batch size {arm.batch}" if len(arms) > 1 else ""
+        yield from _of_arm(plan, arm, at)
     yield from _of_scale(arms, rows)
+
     measured = [arm for arm in arms if arm.conclusion not in ("diverged", NOTHING)]
     if not measured:
         return
-    if any(BASELINE in arm.twins for arm in measured) and any(row.get("explained_own_shards") for row in rows):
-        yield "The SAM baseline assumes IID data. On non-IID shards, its sharpness ratio is unreliable."
-    elif any(BASELINE in arm.twins for arm in measured) and run.n <= POINTS:
-        yield f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
-    if run.batch_size != FULL and any((path_of(arm.values).estimate or 0.0) < SOME for arm in measured):
+    yield from _of_regime(plan, measured, rows)
+    yield from _of_sharpness(rows)
+    yield from _of_unresolved_points(rows)
+    yield from _of_shrunk_deviations(rows, len(histories))
+    yield from _of_settings(plan)
+    yield from _of_lanczos(plan, histories)
+    if len(arms) > 1:
+        yield from _of_run_length(plan)
+
+
+def _of_arm(plan: Plan, arm: Arm, at: str) -> Iterator[str]:
+    """Yield the notes on one total batch size, which `at` names if there are several."""
+    if arm.diverged:
+        yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
+    yield from _of_failures(arm, at)
+    yield from _of_comparison(arm, at)
+    yield from _of_far_seeds(arm, at)
+    if BASELINE in arm.diverged_twins:
+        yield "The SAM baseline diverged. --no-baseline (in Python, baseline=False) trains without it."
+    if plan.baseline and BASELINE not in arm.twins:
+        yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."
+
+
+def _of_regime(plan: Plan, measured: Sequence[Arm], rows: Sequence[Row]) -> Iterator[str]:
+    """Say where the data, the number of nodes, the batch size or the learning rate make a comparison say little."""
+    if any(BASELINE in arm.twins for arm in measured):
+        if any(row.get("explained_own_shards") for row in rows):
+            yield "The SAM baseline assumes IID data. On non-IID shards, its sharpness ratio is unreliable."
+        elif plan.run.n <= POINTS:
+            yield f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
+    if plan.run.batch_size != FULL and any(map(_explains_little_distance, measured)):
         yield "No twin can follow D-SGD's mini-batch noise, so distances say less than the sharpness."
     if any(map(_is_below_edge, measured)):
         yield "Far below its stability threshold, D-SGD has little effect on the sharpness. Try a larger learning rate."
+
+
+def _explains_little_distance(arm: Arm) -> bool:
+    fraction = path_of(arm.values).estimate
+    return fraction is None or fraction < SOME
+
+
+def _of_sharpness(rows: Sequence[Row]) -> Iterator[str]:
+    """Say where the sharpness is measured in another mode than the gradients, and why values of it are missing."""
     if statistics := next((row["explained_statistics"] for row in rows if row.get("explained_statistics")), ""):
         yield (
             f"The compared gradients use {statistics}. The models' sharpness is measured in evaluation mode; only "
@@ -90,6 +120,10 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
         )
     for reason in dict.fromkeys(row["edge_missing"] for row in rows if row.get("edge_missing")):
         yield f"Values of the sharpness are missing: {reason.rstrip('.')}."
+
+
+def _of_unresolved_points(rows: Sequence[Row]) -> Iterator[str]:
+    """Point out the evaluations at which the fraction explained is left out, or may be too high."""
     compared = [row for row in rows if "explained_drift" in row]
     unresolved = Counter(row["explained_unresolved"] for row in compared if row["explained_share"] is None)
     for why, count in unresolved.items():
@@ -101,15 +135,26 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
             f"At {len(clipped)} of {len(compared)} points the unexplained part is lost in sampling error. They count "
             f"as 100 % explained, but may be as low as {100 * min(clipped):.0f} %; raise --examples."
         )
-    for why in sorted({row.get("explained_common_unresolved") or "" for row in compared} - {""}):
+    common_reasons = {row["explained_common_unresolved"] for row in compared if row.get("explained_common_unresolved")}
+    for why in sorted(common_reasons):
         yield f"On the common loss, points are left out where the gradient difference {UNRESOLVED[why]}."
+
+
+def _of_shrunk_deviations(rows: Sequence[Row], run_count: int) -> Iterator[str]:
+    """Count the runs that have no fraction explained once their deviations are divided."""
     for by in DIVISORS:
         if lost := sum(row.get(f"explained_shrunk_{by}", 0) is None for row in rows):
             yield (
-                f"With deviations divided by {by}, {lost} of {len(histories)} runs are left out: their fraction is "
+                f"With deviations divided by {by}, {lost} of {run_count} runs are left out: their fraction is "
                 "lost in rounding or sampling error."
             )
-    if isinstance(run.model, Own) and run.model.module is not None and plan.seeds > 1:
+
+
+def _of_settings(plan: Plan) -> Iterator[str]:
+    """Say what the measurement does not cover of the run's model, augmentation and update order."""
+    run = plan.run
+    has_fixed_weights = isinstance(run.model, Own) and run.model.module is not None
+    if has_fixed_weights and plan.seeds > 1:
         yield "All seeds begin with the weights of your module. To vary those too, pass its class or a function."
     if run.augment:
         yield "Gradients and sharpness are measured on examples without augmentation."
@@ -118,13 +163,21 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
             "The fraction explained is measured before the replicas mix, but combine_then_adapt takes its gradients "
             "afterwards. Use adapt_then_combine, which has the same averaged model, to measure at those points."
         )
+
+
+def _of_lanczos(plan: Plan, histories: Sequence[History]) -> Iterator[str]:
+    """Point out a final sharpness that has not converged."""
     ends = [history[-1] for history in histories if history[-1]["edge_lambda_max"] is not None]
     if any(row["edge_residual"] > UNSETTLED * abs(row["edge_lambda_max"]) for row in ends):
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
-    if len(arms) > 1:
-        yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
+
+
+def _of_run_length(plan: Plan) -> Iterator[str]:
+    """Say that several batch sizes train for equal steps, and so for unequal epochs."""
+    run = plan.run
+    yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
     for budget in ("epochs", "local_epochs"):
-        if len(arms) > 1 and (epochs := run._budgets[budget]):
+        if epochs := run._budgets[budget]:
             yield f"{budget}={epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
 
 

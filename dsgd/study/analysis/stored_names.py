@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import dataclass, fields, is_dataclass
+from itertools import chain
 from typing import Any
 
 from dsgd.quantities import number_in
@@ -46,63 +47,129 @@ def in_swept_order(runs: Sequence[StoredRun]) -> list[StoredRun]:
     return sorted(runs, key=lambda run: places[arm_of(run.entry)])
 
 
+@dataclass(frozen=True)
+class _Recorded:
+    """The settings in which the runs' folders differ."""
+
+    columns: Columns  # without digests
+    released: Columns  # as the keys show them before they get names
+    has_objects: bool  # some setting is a digest, or the entries of a matrix
+
+
+@dataclass(frozen=True)
+class _Swept:
+    """The settings that calls have swept."""
+
+    columns: Columns
+    names: list[str]  # the settings that say more than the recorded ones
+    preferred: set[str]  # the settings whose names take precedence over recorded values
+
+    @property
+    def preferred_names(self) -> set[str]:
+        return self.preferred & {*self.names}
+
+
 def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
     """Return the keys of the runs' recorded settings with the names of their sweeps, and without digests."""
     if not keys:
         return []
-    paths = dict(keys[0].paths)
-    released = _columns([dict(key.shown) for key in keys])
-    recorded = {}
-    for name, values in released.items():
-        path = paths.get(name, name)
-        recorded[heading(name, path)] = without_digests(path, values)
-    has_objects = any(map(is_opaque, paths.values()))
-    preferred = {name for run in runs for name in run.request.named}
-    swept, names = _swept(keys, runs, recorded, preferred)
-    for name in [name for name in names if name not in preferred]:
-        setting = setting_name(keys, name)
-        if ambiguous := _ambiguous(swept[name], [dict(key.shown + key.settings).get(setting) for key in keys]):
-            names.remove(name)
-            keys = [
-                key if value in ambiguous else key._with(_keywords=(*key._keywords, (setting, value)))
-                for key, value in zip(keys, swept.pop(name), strict=True)
-            ]
-    if not names and not has_objects and recorded == released:
+    recorded = _recorded_settings(keys)
+    preferred = {*chain.from_iterable(run.request.named for run in runs)}
+    columns, names = _swept(keys, runs, recorded.columns, preferred)
+    keys, swept = _without_ambiguous_names(keys, _Swept(columns, names, preferred))
+    is_readable = not recorded.has_objects and recorded.columns == recorded.released
+    if is_readable and not swept.names:
         return [*keys]
 
-    settings, beside = recorded, Columns()
-    following = _columns([dict(key.following) for key in keys])
-    if names:
-        settings, beside = _with_recorded(swept, recorded, keys, runs)
-        following = {name: one for name, one in following.items() if name not in swept and one not in swept.values()}
-    for setting in (name for name in recorded if name not in settings):
-        following[setting] = recorded[setting]
-        if has_objects and (
-            setting in ("graph", "model") or setting not in released
-        ):  # `--rows graph` shows the names too
-            alike = (swept[name] for name in names if group_alike(swept[name], recorded[setting]))
-            following[setting] = next(alike, recorded[setting])
-        elif recorded[setting] in swept.values():
-            del following[setting]
-
-    # Programs unpack loaded keys, so these keep their settings if they are readable, or if a keyword spells one.
-    is_named = bool(preferred & {*names})
-    collides = any(setting_name(keys, name) in dict(keys[0].settings) for name in names)
-    renames = (is_named or (has_objects and not collides)) and count_groups(settings.values()) == len(keys)
-    taken = {(name, value) for name in preferred & {*names} for value in swept[name]}
+    settings, beside = recorded.columns, Columns()
+    if swept.names:
+        settings, beside = _with_recorded(swept.columns, recorded.columns, keys, runs)
+    following = _following_settings(keys, settings, recorded, swept)
+    renames = _may_rename(keys, recorded, swept) and count_groups(settings.values()) == len(keys)
     named = []
     for i, old in enumerate(keys):
         key = Key(**_row(settings, i)) if renames else old
         key = key.shown_as(Key(**_row(settings | beside, i))).followed_by(_row(following, i))
-        key = key.joining({part: dict(own) for part, own in old.joined if part in settings})
-        typed = dict(old.typed) | {name: swept[name][i] for name in names}
+        key = key.joining({part: dict(replaced) for part, replaced in old.joined if part in settings})
+        typed = dict(old.typed) | {name: swept.columns[name][i] for name in swept.names}
+        named.append(key._with_paths(old.paths, typed.items()))
+    return _with_aliases(named, keys, swept)
+
+
+def _recorded_settings(keys: Sequence[Key]) -> _Recorded:
+    paths = dict(keys[0].paths)
+    released = _columns([dict(key.shown) for key in keys])
+    columns = {}
+    for name, values in released.items():
+        path = paths.get(name, name)
+        columns[heading(name, path)] = without_digests(path, values)
+    return _Recorded(columns, released, has_objects=any(map(is_opaque, paths.values())))
+
+
+def _without_ambiguous_names(keys: Sequence[Key], swept: _Swept) -> tuple[Sequence[Key], _Swept]:
+    """Drop each swept setting that has an ambiguous name. The keys keep its other names as keywords that select."""
+    columns, names = dict(swept.columns), [*swept.names]
+    for name in swept.names:
+        if name in swept.preferred:
+            continue
+        setting = setting_name(keys, name)
+        recorded_values = [dict(key.shown + key.settings).get(setting) for key in keys]
+        ambiguous = _ambiguous(columns[name], recorded_values)
+        if not ambiguous:
+            continue
+        names.remove(name)
+        keys = [*keys]
+        for i, value in enumerate(columns.pop(name)):
+            if value not in ambiguous:
+                keys[i] = keys[i]._with(_keywords=(*keys[i]._keywords, (setting, value)))
+    return keys, _Swept(columns, names, swept.preferred)
+
+
+def _following_settings(keys: Sequence[Key], settings: Columns, recorded: _Recorded, swept: _Swept) -> Columns:
+    """Return the settings that follow from the `settings` that tell the runs apart."""
+    following = _columns([dict(key.following) for key in keys])
+    if swept.names:
+        for setting, values in [*following.items()]:
+            if setting in swept.columns or values in swept.columns.values():
+                del following[setting]
+    for setting, values in recorded.columns.items():
+        if setting in settings:
+            continue
+        may_be_object = setting in ("graph", "model") or setting not in recorded.released
+        if recorded.has_objects and may_be_object:
+            # `--rows graph` shows the names too.
+            alike = (swept.columns[name] for name in swept.names if group_alike(swept.columns[name], values))
+            following[setting] = next(alike, values)
+        elif values in swept.columns.values():
+            following.pop(setting, None)
+        else:
+            following[setting] = values
+    return following
+
+
+def _may_rename(keys: Sequence[Key], recorded: _Recorded, swept: _Swept) -> bool:
+    """Return True if the names may replace the keys' own settings, and not only those that tables show."""
+    if swept.preferred_names:
+        return True
+    # Programs unpack loaded keys, so these keep their settings if they are readable, or if a keyword spells one.
+    collides = any(setting_name(keys, name) in dict(keys[0].settings) for name in swept.names)
+    return recorded.has_objects and not collides
+
+
+def _with_aliases(named: Sequence[Key], old_keys: Sequence[Key], swept: _Swept) -> list[Key]:
+    """Return the named keys, each with its old key as an alias that still selects the run."""
+    taken: set[tuple[str, Any]] = set()
+    for name in swept.preferred_names:
+        taken.update((name, value) for value in swept.columns[name])
+    keys = []
+    for key, old in zip(named, old_keys, strict=True):
         # In `model=named(mlp=..., wide=...)`, "mlp" must not select both.
         alias = old._with(
             settings=tuple(pair for pair in old.settings if pair not in taken or pair in key.shown),
             shown=tuple(pair for pair in old.shown if pair not in taken or pair in key.shown),
         )
-        named.append(key._with_paths(old.paths, typed.items())._with(_alias=alias, _is_named=is_named))
-    return named
+        keys.append(key._with(_alias=alias, _is_named=bool(swept.preferred_names)))
+    return keys
 
 
 def _ambiguous(names: Sequence[Any], recorded: Sequence[Any]) -> set[Any]:

@@ -418,52 +418,95 @@ def _text(value: Any) -> str:
 
 def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]) -> Iterator[str]:
     """Yield warnings about runs that count, or do not, although the user may have meant otherwise."""
-    old = [run for run in runs if not run.request.order]
-    labels = [(run.entry.label, settings_text(run.entry.config, EXTENT)) for run in old if not run.replaced]
-    if len({*labels}) < len(labels) or any(run.entry.excluded not in ("", NOT_LISTED) for run in old):
+    if _unindexed_runs_share_label(runs):
         yield (
             f"{folder} has several runs with one label, and no record of which replaces which. Of those with the same "
             "settings the newest counts; repeat the sweep to settle it"
         )
-
-    # Requests with the same key, apart from the seed, should agree in all settings that do not vary with the seed.
-    counted = [run for run in runs if run.state in RESULTS and run.entry.key]
-    if len({id(run.request) for run in counted}) == 1:
-        counted = []
-    groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
-    # Requests with other settings for the same seeds are the arms of a comparison, as after `dsgd tune` or in a loop.
-    arm_of = {run.path: _arm(run) for run in counted}
-    seeds, data = defaultdict(set), defaultdict(set)
-    for run in counted:
-        seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
-    arms = len({*map(frozenset, seeds.values())}) == 1 and not _calls_differ_in_length(counted)
-    # A command that repeats a seed with other typed settings adds an arm too, and not seeds to an earlier one.
-    if counted and all(run.request.command for run in counted) and set.intersection(*seeds.values()):
-        arms = True
-    for run, code in zip(counted, code_labels([run.entry.config for run in counted]), strict=True):
-        settings = flat(_completed(run.entry.config)) | {"plug-ins": code}
-        if isinstance(run.entry.config.get("algorithm"), str) and not run.request.command:  # which has plug-ins
-            settings["the algorithm's code"] = _algorithm_code(run.path)
-        if digest := run.contents.summary.get("data_sha256"):
-            data[_text(run.entry.config.get("task"))].add(digest)
-        arm = arm_of[run.path] if arms else ""
-        arm += _text(_named(settings, apart))
-        groups[arm + _without_seed(run)].setdefault(id(run.request), []).append(settings)
-    differing = {"the contents of the data" for digests in data.values() if len(digests) > 1}
-    for by_request in groups.values():
-        within = (name for some in by_request.values() for name in _differing(some))
-        differing |= _differing([some[0] for some in by_request.values()]) - {*within}
-    outdated = {(id(run.request), _without_seed(run)) for run in runs if run.replaced and run.request.order}
-    if stale := [run for run in runs if run.state in RESULTS and (id(run.request), _without_seed(run)) in outdated]:
+    differing = _unswept_differences(runs, apart)
+    if stale := _stale_runs(runs):
         yield (
             f"{folder}: {len(stale)} of the runs still count although other seeds of their sweep were replaced, first "
             f"{stale[0].entry.label}; repeat the sweep with all seeds, or means may mix old and new runs"
         )
-    elif names := sorted({name.partition(".")[0] for name in differing if not name.endswith("seed")}):
+    elif differing:
         yield (
-            f"{folder}: its commands or calls also differ in {', '.join(names)}. The runs of all of them count, so "
+            f"{folder}: its commands or calls also differ in {', '.join(differing)}. The runs of all of them count, so "
             "select some before you take a mean"
         )
+
+
+def _unindexed_runs_share_label(runs: Sequence[StoredRun]) -> bool:
+    """Return True if runs from before the index have one label and the same settings, apart from `EXTENT`."""
+    old = [run for run in runs if not run.request.order]
+    labels = [(run.entry.label, settings_text(run.entry.config, EXTENT)) for run in old if not run.replaced]
+    return len({*labels}) < len(labels) or any(run.entry.excluded not in ("", NOT_LISTED) for run in old)
+
+
+def _stale_runs(runs: Sequence[StoredRun]) -> list[StoredRun]:
+    """Return the runs that still count although other seeds of their request were replaced."""
+    outdated = {(id(run.request), _without_seed(run)) for run in runs if run.replaced and run.request.order}
+    return [run for run in runs if run.state in RESULTS and (id(run.request), _without_seed(run)) in outdated]
+
+
+def _unswept_differences(runs: Sequence[StoredRun], apart: Collection[str]) -> list[str]:
+    """Return the sorted names of the settings in which requests differ, although their keys do not show it."""
+    counted = [run for run in runs if run.state in RESULTS and run.entry.key]
+    if len({id(run.request) for run in counted}) < 2:
+        return []
+    # Requests with the same key, apart from the seed, should agree in all settings that do not vary with the seed.
+    differing = set[str]()
+    for by_request in _settings_by_key(counted, apart).values():
+        differing |= _differing_between(by_request.values())
+    if _data_differs(counted):
+        differing.add("the contents of the data")
+    return sorted({name.partition(".")[0] for name in differing if not name.endswith("seed")})
+
+
+def _settings_by_key(runs: Sequence[StoredRun], apart: Collection[str]) -> dict[str, dict[int, list[dict[str, Any]]]]:
+    """Group the runs' settings by arm, settings `apart` and key without the seed, and within that by request."""
+    arm_of = {run.path: _arm(run) for run in runs}
+    has_arms = _is_comparison(runs, arm_of)
+    groups: dict[str, dict[int, list[dict[str, Any]]]] = defaultdict(dict)
+    for run, code in zip(runs, code_labels([run.entry.config for run in runs]), strict=True):
+        settings = flat(_completed(run.entry.config)) | {"plug-ins": code}
+        if isinstance(run.entry.config.get("algorithm"), str) and not run.request.command:  # which has plug-ins
+            settings["the algorithm's code"] = _algorithm_code(run.path)
+        arm = arm_of[run.path] if has_arms else ""
+        group = arm + _text(_named(settings, apart)) + _without_seed(run)
+        groups[group].setdefault(id(run.request), []).append(settings)
+    return groups
+
+
+def _is_comparison(runs: Sequence[StoredRun], arm_of: Mapping[Path, str]) -> bool:
+    """Return True if the requests add arms to a comparison, and not seeds to one arm."""
+    seeds = defaultdict(set)
+    for run in runs:
+        seeds[arm_of[run.path]].add(str(run.entry.config.get("seed")))
+    # Requests with other settings for the same seeds are the arms of a comparison, as after `dsgd tune` or in a loop.
+    has_same_seeds = len({*map(frozenset, seeds.values())}) == 1
+    if has_same_seeds and not _calls_differ_in_length(runs):
+        return True
+    # A command that repeats a seed with other typed settings adds an arm too, and not seeds to an earlier one.
+    repeated_seeds = set.intersection(*seeds.values())
+    return all(run.request.command for run in runs) and bool(repeated_seeds)
+
+
+def _differing_between(requests: Collection[Sequence[Mapping[str, Any]]]) -> set[str]:
+    """Return the settings that differ between requests but within none. Each request is the settings of its runs."""
+    differing = _differing([configs[0] for configs in requests])
+    for configs in requests:
+        differing -= _differing(configs)
+    return differing
+
+
+def _data_differs(runs: Sequence[StoredRun]) -> bool:
+    """Return True if runs with the same task have read data with different contents."""
+    digests_by_task = defaultdict(set)
+    for run in runs:
+        if digest := run.contents.summary.get("data_sha256"):
+            digests_by_task[_text(run.entry.config.get("task"))].add(digest)
+    return any(len(digests) > 1 for digests in digests_by_task.values())
 
 
 def _algorithm_code(path: Path) -> Any:

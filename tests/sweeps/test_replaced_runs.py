@@ -103,6 +103,14 @@ def test_a_longer_call_replaces_only_the_runs_of_its_own_settings():
 
 
 @pytest.mark.slow
+def test_a_longer_call_with_fewer_seeds_warns():
+    for seeds, steps in [([0, 1], 1), ([0], 2)]:
+        dsgd.sweep(seeded(seeds, steps=steps), "rates")
+    (warning,) = read_store(Path("rates")).warnings
+    assert "1 of the runs still count" in warning
+
+
+@pytest.mark.slow
 def test_calls_with_other_settings_and_other_seeds_warn():
     for seeds, lr in [([0, 1], 0.1), ([0], 0.5)]:
         dsgd.sweep(seeded(seeds, lr=lr, steps=1), "rates")

@@ -7,7 +7,7 @@ import math
 import time
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -47,100 +47,187 @@ def spread(
     A GPU error costs one restart. The `fleet` selects the nodes, and waits for new ones if all are lost.
     In messages, a task is the worker with its group's index.
     """
-    import ray
     from ray.exceptions import RayError
 
-    session, mailbox, location = session or Session(), _mailbox(), fleet.location if fleet else None
-    task = task_of(train_in_task, cpus, gpus, label_selector=fleet and fleet.needs.labels)
-    setup = TaskSetup(mailbox, "cuda" if gpus else "cpu", max(1, int(cpus)), hello(), TorchFlags.current(), location)
-    workers = _Workers(session)
-    losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
-    attempts = [Restartable(group, movable=gpus > 0) for group in groups]
-    receivers, begun = [Receiver(group) for group in attempts], set[int]()
-    waiting: dict[Any, int] = {}  # the group of each task
-    bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
-
-    def submit(index: int) -> None:
-        begun.discard(index)
-        runs = [*groups[index].runs]
-        expected = [session.data_checks.expected(run, remote=True) for run in runs]
-        # The plug-ins come first: the runs use their classes.
-        waiting[task.remote(pack((carried(), runs, expected), location), index, setup)] = index
-
-    def greet(ticket: int, index: int, arrival: Arrival) -> None:
-        for reference in [reference for reference, own in waiting.items() if own == index]:
-            if bad_gpus.admit(index, reference, arrival):
-                mailbox.reply.remote(ticket, b"")
-            else:
-                del waiting[reference]
-                submit(index)
-
+    driver = _Driver(cpus, gpus, fleet, Session() if session is None else session)
+    tasks = _Tasks(groups, driver, restarts)
     try:
         for index in range(len(groups)):
-            submit(index)
-        mail, patience = mailbox.receive.remote(), time.monotonic() + (fleet.needs.wait if fleet else 0)
-        while waiting and not (stopping() and begun.isdisjoint(waiting.values())):
-            # The mailbox comes first, so that a lost task's last message is not read after its failure.
-            if not (ready := ray.wait([mail, *waiting], timeout=1)[0]) and fleet:
-                fleet.wait_for_nodes()
-                if not workers.have_started and time.monotonic() > patience and not fleet.room():
-                    fleet.tell("the cluster is busy, so the runs are queued until there is room")
-                    patience = math.inf
-            if bad_gpus.blocking and not ready:
-                bad_gpus.check_any_left()
-            for reference in ready:
-                if reference == mail:
-                    ticket, index, (kind, message, output) = ray.get(mail)
-                    mail = mailbox.receive.remote()
-                    workers.show(index, output)
-                    if kind == "whereabouts":  # the mailbox imports no class of dsgd
-                        mailbox.reply.remote(ticket, workers.admit(index, Whereabouts(**message)))
-                        continue
-                    if kind == "gpu":
-                        greet(ticket, index, Arrival(**message))
-                        continue
-                    begun.add(index)
-                    with suppress(RayError):  # the message is lost with its worker
-                        reply = receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
-                        mailbox.reply.remote(ticket, reply)
+            tasks.submit(index)
+        driver.start_listening()
+        while tasks.waiting:
+            if stopping() and not tasks.any_has_begun():
+                break
+            for reference in driver.wait(tasks.waiting):
+                if reference == driver.mail:
+                    tasks.answer_message()
                     continue
-                index = waiting.pop(reference)
-                try:
-                    failure, has_failed_run, output = ray.get(reference)
-                    workers.show(index, output)
-                    if failure or has_failed_run:
-                        workers.announce(index)
-                except RayError as error:
-                    failure = start_failure(error)
-                    if not failure:
-                        lost = workers.note_loss(index, error)
-                        bad_gpus.note_end(index, failed=True)
-                        losses[since := (index, receivers[index].saved_step)] += 1
-                        if losses[since] <= restarts and not attempts[index].failure:
-                            submit(index)
-                            continue
-                        reason = f"its worker was lost more than {restarts} times without a new checkpoint ({lost})"
-                        failure = BackendError(reason)
-                gpu_error = attempts[index].failure
-                bad_gpus.note_end(index, failed=gpu_error is not None and not is_assertion(gpu_error))
-                if gpu_error:
-                    saved_step = receivers[index].saved_step
-                    if restarts and not is_assertion(gpu_error) and attempts[index].take_restart(saved_step):
-                        attempts[index].restart(gpu_error)
-                        submit(index)
-                        continue
-                    attempts[index].give_up(gpu_error)
-                elif failure:
-                    fail_group(groups[index], failure)
-                bad_gpus.note_outcome(index, bad=bool(gpu_error or failure))
-                yield index
+                index = tasks.waiting.pop(reference)
+                if tasks.settle(index, reference):
+                    yield index
     except RayError as error:
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
     finally:
-        for reference in (*waiting, *bad_gpus.blocking):
+        driver.close(tasks.waiting)
+
+
+class _Driver:
+    """The driver's link to the cluster: it starts tasks with so many `cpus` and `gpus`, and waits for their news."""
+
+    def __init__(self, cpus: float, gpus: float, fleet: Actors | None, session: Session) -> None:
+        self._fleet, self._session = fleet, session
+        self.uses_gpus = gpus > 0
+        self.mailbox = _mailbox()
+        location = fleet.location if fleet else None
+        self._task = task_of(train_in_task, cpus, gpus, label_selector=fleet.needs.labels if fleet else None)
+        device = "cuda" if gpus else "cpu"
+        self._setup = TaskSetup(self.mailbox, device, max(1, int(cpus)), hello(), TorchFlags.current(), location)
+        self.workers = _Workers(session)
+        self.bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
+        self.mail: Any = None  # the reference of the next message
+        self._patient_until = math.inf  # then the user hears that the cluster is busy
+
+    def start_task(self, index: int, group: Group) -> Any:
+        """Start a task for a group, and return its reference."""
+        runs = [*group.runs]
+        expected = [self._session.data_checks.expected(run, remote=True) for run in runs]
+        # The plug-ins come first: the runs use their classes.
+        return self._task.remote(pack((carried(), runs, expected), self._setup.location), index, self._setup)
+
+    def start_listening(self) -> None:
+        """Ask for the first message, and start the clock for the first task."""
+        self.mail = self.mailbox.receive.remote()
+        if self._fleet:
+            self._patient_until = time.monotonic() + self._fleet.needs.wait
+
+    def wait(self, tasks: Iterable[Any]) -> list[Any]:
+        """Return the reference of the mail or of an ended task. After a second without either, check the cluster."""
+        import ray
+
+        # The mailbox comes first, so that a lost task's last message is not read after its failure.
+        ready: list[Any] = ray.wait([self.mail, *tasks], timeout=1)[0]
+        if ready:
+            return ready
+        if self._fleet:
+            self._fleet.wait_for_nodes()
+            is_overdue = not self.workers.have_started and time.monotonic() > self._patient_until
+            if is_overdue and not self._fleet.room():
+                self._fleet.tell("the cluster is busy, so the runs are queued until there is room")
+                self._patient_until = math.inf
+        if self.bad_gpus.blocking:
+            self.bad_gpus.check_any_left()
+        return []
+
+    def close(self, tasks: Iterable[Any]) -> None:
+        """End these tasks, those that keep bad GPUs, and the mailbox."""
+        import ray
+
+        for reference in (*tasks, *self.bad_gpus.blocking):
             ray.cancel(reference)
-        ray.kill(mailbox)
-        session.echo.finish()
+        ray.kill(self.mailbox)
+        self._session.echo.finish()
+
+
+class _Tasks:
+    """The task of each unfinished group: answers its messages, and replaces it after a loss or a GPU error."""
+
+    def __init__(self, groups: Sequence[Group], driver: _Driver, restarts: int) -> None:
+        self._groups, self._driver, self._restarts = groups, driver, restarts
+        self._workers, self._bad_gpus = driver.workers, driver.bad_gpus
+        self._losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
+        self._attempts = [Restartable(group, movable=driver.uses_gpus) for group in groups]
+        self._receivers = [Receiver(attempt) for attempt in self._attempts]
+        self._begun: set[int] = set()
+        self.waiting: dict[Any, int] = {}  # the group of each task
+
+    def submit(self, index: int) -> None:
+        """Start a new task for a group."""
+        self._begun.discard(index)
+        self.waiting[self._driver.start_task(index, self._groups[index])] = index
+
+    def any_has_begun(self) -> bool:
+        """Return True if a task that has not ended has begun to train."""
+        return not self._begun.isdisjoint(self.waiting.values())
+
+    def answer_message(self) -> None:
+        """Answer the message that has arrived, and ask for the next."""
+        import ray
+        from ray.exceptions import RayError
+
+        mailbox = self._driver.mailbox
+        ticket, index, (kind, message, output) = ray.get(self._driver.mail)
+        self._driver.mail = mailbox.receive.remote()
+        self._workers.show(index, output)
+        if kind == "whereabouts":  # the mailbox imports no class of dsgd
+            mailbox.reply.remote(ticket, self._workers.admit(index, Whereabouts(**message)))
+        elif kind == "gpu":
+            self._greet(ticket, index, Arrival(**message))
+        else:
+            self._begun.add(index)
+            with suppress(RayError):  # the message is lost with its worker
+                reply = self._receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
+                mailbox.reply.remote(ticket, reply)
+
+    def _greet(self, ticket: int, index: int, arrival: Arrival) -> None:
+        """Let a task train on the GPU at which it has arrived; if that GPU is bad, start another task."""
+        references = [reference for reference, group_index in self.waiting.items() if group_index == index]
+        for reference in references:
+            if self._bad_gpus.admit(index, reference, arrival):
+                self._driver.mailbox.reply.remote(ticket, b"")
+            else:
+                del self.waiting[reference]
+                self.submit(index)
+
+    def settle(self, index: int, reference: Any) -> bool:
+        """Read how a group's task has ended. Return True if the group is finished, and False if it has a new task."""
+        import ray
+        from ray.exceptions import RayError
+
+        try:
+            failure, has_failed_run, output = ray.get(reference)
+            self._workers.show(index, output)
+            if failure or has_failed_run:
+                self._workers.announce(index)
+        except RayError as error:
+            failure = start_failure(error)
+            if not failure:
+                lost = self._workers.note_loss(index, error)
+                if self._restart_after_loss(index):
+                    return False
+                reason = f"its worker was lost more than {self._restarts} times without a new checkpoint ({lost})"
+                failure = BackendError(reason)
+
+        gpu_error = self._attempts[index].failure
+        self._bad_gpus.note_end(index, failed=gpu_error is not None and not is_assertion(gpu_error))
+        if gpu_error:
+            if self._restart_after_gpu_error(index, gpu_error):
+                return False
+            self._attempts[index].give_up(gpu_error)
+        elif failure:
+            fail_group(self._groups[index], failure)
+        self._bad_gpus.note_outcome(index, bad=bool(gpu_error or failure))
+        return True
+
+    def _restart_after_loss(self, index: int) -> bool:
+        """Count the loss of a group's worker, and start a new task. Return False if the group gets none."""
+        self._bad_gpus.note_end(index, failed=True)
+        since = (index, self._receivers[index].saved_step)
+        self._losses[since] += 1
+        if self._losses[since] > self._restarts or self._attempts[index].failure:
+            return False
+        self.submit(index)
+        return True
+
+    def _restart_after_gpu_error(self, index: int, error: Exception) -> bool:
+        """Start a new task, once for each checkpoint. Return False if the group gets none."""
+        attempt = self._attempts[index]
+        if not self._restarts or is_assertion(error):
+            return False
+        if not attempt.take_restart(self._receivers[index].saved_step):
+            return False
+        attempt.restart(error)
+        self.submit(index)
+        return True
 
 
 class _Workers:

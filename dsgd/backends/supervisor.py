@@ -138,42 +138,19 @@ def supervise(
     if declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
     tracer = Tracer(run, observers, world, keeper)
-    audience = Audience(tracer.observers, keeper, world, world is not None and (world.last or world.step == run.steps))
-    session, left, least = session or Session(), terms.restarts, terms.least or terms.count
-    # cuBLAS reads the setting that makes it deterministic only once in a process.
-    deterministic = run.deterministic and terms.device != "cpu"
-    suitable = len(session.workers) >= least and session.deterministic == deterministic
-    if not (suitable and _all_answer(session.workers, "report", terms.timeout)):  # an idle worker's loss is no restart
-        session.end_workers()
-    session.deterministic = deterministic
-    restarted, last_loss = False, audience.kept_step
-    last_gpu_error = -1  # the step of the checkpoint before it
-    began = None  # the first attempt
-
-    def can_grow() -> bool:
-        if (running := len(session.workers)) >= terms.count:
-            return False
-        # All wait for the worker with most replicas, so some more workers are worth a restart only if it gets fewer.
-        offered = max(running, declared(FleetTraits, fleet).available(running, terms.count))
-        return offered >= terms.count or math.ceil(run.n / offered) < math.ceil(run.n / running)
-
+    is_trained = world is not None and (world.last or world.step == run.steps)
+    audience = Audience(tracer.observers, keeper, world, is_trained)
+    if session is None:
+        session = Session()
+    supervisor = _Supervisor(fleet, terms, run, audience, session)
+    supervisor.end_unsuitable_workers()
     while True:
-        if session.nccl_works is False:
-            terms = replace(terms, carrier="gloo")
+        workers = supervisor.take_workers()
+        supervisor.note_start(len(workers))
+        reusable = False
         try:
-            session.workers = session.workers or fleet.places(terms.count, (terms.least or 1) if restarted else least)
-        except Stopped:  # while it waits for nodes
-            raise Stopped(audience.kept_step) from None
-        workers, reusable = session.workers[: terms.count], False
-        if len(workers) < terms.count:
-            fewer = f"the run continues on {len(workers)} of {terms.count} workers"
-            audience.scaling(fewer + ", and takes more at a checkpoint once there is room" * (keeper is not None))
-        began = began or time.perf_counter()
-        try:
-            result = Attempt(workers, terms, run, audience, session).result(can_grow)
-            result = replace(result, seconds=time.perf_counter() - began)
-            shrunk = restarted and len(workers) < terms.count  # the next run asks for all again
-            reusable = session.backend is not None and not shrunk and _all_answer(workers, "reset", terms.timeout)
+            result = supervisor.train_on(workers)
+            reusable = supervisor.reset_for_next_run(workers)
             return result
         except Diverged as error:
             session.end_workers()  # the tracer needs their memory
@@ -181,35 +158,123 @@ def supervise(
             raise
         except NcclFailed as failure:
             audience.stop_if_wished(str(failure))
-            if terms.insists:
-                raise BackendError(
-                    f"backend.carrier: got 'nccl', which does not work here ({failure}); expected auto or gloo; "
-                    f"{NCCL_REMEDY}"
-                ) from None
-            audience.without_nccl(str(failure))
-            session.nccl_works = False
+            supervisor.fall_back_to_gloo(failure)
         except RoomToGrow:
-            restarted = True
+            supervisor.restarted = True
             audience.scaling(f"there is room for more than {len(workers)} workers from step {audience.kept_step} on")
         except (PlaceLost, WorkerGpuError) as lost:
             session.echo.poll()  # its last words come before the verdict
             audience.stop_if_wished(str(lost))
-            if audience.kept_step > last_loss:
-                left = terms.restarts
-            avoided = isinstance(lost, BrokenGpu) and declared(FleetTraits, fleet).avoid(lost.host)
-            # One restart tells a passing fault of the hardware from one of the run.
-            if isinstance(lost, GpuError) and not avoided:
-                if is_assertion(lost) or audience.kept_step == last_gpu_error or not left:
-                    raise
-                last_gpu_error = audience.kept_step
-            restarted, last_loss = True, audience.kept_step
-            audience.lost(str(lost), left)
-            if not left:
-                raise _giving_up(lost, terms, run) from None
-            left -= 1
+            supervisor.renew_restarts()
+            if isinstance(lost, GpuError) and not supervisor.admit_gpu_error(lost):
+                raise
+            supervisor.use_restart(lost)
         finally:
             if not reusable:
                 session.end_workers()
+
+
+class _Supervisor:
+    """The steps of `supervise`, and what they remember from one attempt to the next."""
+
+    def __init__(self, fleet: Fleet, terms: Terms, run: Run, audience: Audience, session: Session) -> None:
+        self.fleet, self.terms, self.run = fleet, terms, run
+        self.audience, self.session = audience, session
+        self.least_at_start = terms.least if terms.least else terms.count
+        self.least_at_restart = terms.least if terms.least else 1
+        self.began = 0.0  # the time of the first attempt, once it has begun
+        self.restarted = False
+        self.restarts_left = terms.restarts
+        self.last_loss = audience.kept_step  # the step of the checkpoint before it
+        self.last_gpu_error = -1  # likewise
+
+    def end_unsuitable_workers(self) -> None:
+        """End the workers of the previous run, unless this run can use them. An idle worker's loss is no restart."""
+        session = self.session
+        # cuBLAS reads the setting that makes it deterministic only once in a process.
+        deterministic = self.run.deterministic and self.terms.device != "cpu"
+        suitable = len(session.workers) >= self.least_at_start and session.deterministic == deterministic
+        if not (suitable and _all_answer(session.workers, "report", self.terms.timeout)):
+            session.end_workers()
+        session.deterministic = deterministic
+
+    def take_workers(self) -> list[Place]:
+        """Return the workers for the next attempt: those of the session, or else new ones."""
+        session, count = self.session, self.terms.count
+        if not session.workers:
+            least = self.least_at_restart if self.restarted else self.least_at_start
+            try:
+                session.workers = self.fleet.places(count, least)
+            except Stopped:  # while it waits for nodes
+                raise Stopped(self.audience.kept_step) from None
+        return session.workers[:count]
+
+    def note_start(self, running: int) -> None:
+        """Report an attempt that has too few workers, and start the clock at the first attempt."""
+        if running < self.terms.count:
+            sentence = f"the run continues on {running} of {self.terms.count} workers"
+            if self.audience.keeper is not None:
+                sentence += ", and takes more at a checkpoint once there is room"
+            self.audience.scaling(sentence)
+        if not self.began:
+            self.began = time.perf_counter()
+
+    def train_on(self, workers: Sequence[Place]) -> Result:
+        """Make one attempt. The seconds of its result include the earlier attempts."""
+        if self.session.nccl_works is False:
+            self.terms = replace(self.terms, carrier="gloo")
+        result = Attempt(workers, self.terms, self.run, self.audience, self.session).result(self._can_grow)
+        return replace(result, seconds=time.perf_counter() - self.began)
+
+    def _can_grow(self) -> bool:
+        running, wanted = len(self.session.workers), self.terms.count
+        if running >= wanted:
+            return False
+        # All wait for the worker with most replicas, so some more workers are worth a restart only if it gets fewer.
+        offered = max(running, declared(FleetTraits, self.fleet).available(running, wanted))
+        return offered >= wanted or math.ceil(self.run.n / offered) < math.ceil(self.run.n / running)
+
+    def reset_for_next_run(self, workers: Sequence[Place]) -> bool:
+        """Reset the workers of a finished run if the session's next run may take them. Return True if it may."""
+        shrunk = self.restarted and len(workers) < self.terms.count  # the next run asks for all again
+        if self.session.backend is None or shrunk:
+            return False
+        return _all_answer(workers, "reset", self.terms.timeout)
+
+    def fall_back_to_gloo(self, failure: NcclFailed) -> None:
+        """Let the session's later attempts use gloo. Raise BackendError if the terms insist on NCCL."""
+        if self.terms.insists:
+            raise BackendError(
+                f"backend.carrier: got 'nccl', which does not work here ({failure}); expected auto or gloo; "
+                f"{NCCL_REMEDY}"
+            ) from None
+        self.audience.without_nccl(str(failure))
+        self.session.nccl_works = False
+
+    def renew_restarts(self) -> None:
+        """Allow all restarts again if a checkpoint has been saved since the last loss."""
+        if self.audience.kept_step > self.last_loss:
+            self.restarts_left = self.terms.restarts
+
+    def admit_gpu_error(self, error: GpuError) -> bool:
+        """Note an error of a GPU. Return True if it counts as a lost worker, and False if it ends the run."""
+        if isinstance(error, BrokenGpu) and declared(FleetTraits, self.fleet).avoid(error.host):
+            return True
+        # One restart tells a passing fault of the hardware from one of the run.
+        is_repeated = self.audience.kept_step == self.last_gpu_error
+        if is_assertion(error) or is_repeated or not self.restarts_left:
+            return False
+        self.last_gpu_error = self.audience.kept_step
+        return True
+
+    def use_restart(self, lost: Exception) -> None:
+        """Report a loss, and count the restart. Raise BackendError if none is left."""
+        self.restarted = True
+        self.last_loss = self.audience.kept_step
+        self.audience.lost(str(lost), self.restarts_left)
+        if not self.restarts_left:
+            raise _giving_up(lost, self.terms, self.run) from None
+        self.restarts_left -= 1
 
 
 def _giving_up(lost: Exception, terms: Terms, run: Run) -> BackendError:

@@ -14,12 +14,12 @@ from dsgd.backends.ray_gpus import try_own_gpu
 from dsgd.backends.ray_worker import whereabouts
 from dsgd.backends.supervisor import BackendError, failure_of
 from dsgd.backends.worker import Hello, check_versions, hello
-from dsgd.backends.worker_errors import sentence_of, traceback_of
+from dsgd.backends.worker_errors import sign_error
 from dsgd.backends.worker_output import flush_output, output_to, read_output
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.timesheet import ACTIVITIES, Timesheet
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, Diverged, GpuError
+from dsgd.errors import Diverged
 from dsgd.storage.host import environment
 from dsgd.training.engine.loop import Result, Stopped
 
@@ -134,7 +134,5 @@ class _SignedGroup:
         if is_of_driver or isinstance(outcome, Diverged | Stopped):
             return outcome
         self.has_failed_run = True
-        vars(outcome)[WORKER_TRACEBACK] = traceback_of(outcome)
-        if not isinstance(outcome, GpuError):  # whose message the driver completes
-            vars(outcome)[WORKER_SENTENCE] = f"{self._name} failed: {sentence_of(outcome, remote=True)}"
+        sign_error(outcome, self._name)
         return outcome

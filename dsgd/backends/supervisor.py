@@ -24,14 +24,14 @@ from dsgd.backends.session import Session
 from dsgd.backends.tracing import Tracer
 from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
-from dsgd.backends.worker_errors import sentence_of, traceback_of
+from dsgd.backends.worker_errors import origin_of, sentence_of
 from dsgd.backends.worker_output import OutputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.errors import WORKER_TRACEBACK, Diverged, GpuError, UserError
-from dsgd.introspection.user_frames import ADVICE, TRACE, ShortTraceback, mark_step, version_advice
+from dsgd.errors import Diverged, GpuError, UserError
+from dsgd.introspection.user_frames import TRACE, ShortTraceback, mark_step
 from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
@@ -661,9 +661,7 @@ def _raise_failure(
         error = gpu_error(WorkerGpuError, message, outcome.cause) if of_gpu else BackendError(message)
         if outcome.result and (trained := completed(outcome.result)).params:
             vars(error)["result"] = trained
-        vars(error)[TRACE] = outcome.trace
-        vars(error)[ADVICE] = outcome.advice
-        vars(error)[WORKER_TRACEBACK] = outcome.traceback
+        vars(error).update(outcome.origin)
         with ShortTraceback():
             raise error
     if "stopped" in kinds and all(outcome and outcome.kind == "stopped" for outcome in outcomes):
@@ -676,6 +674,6 @@ def _raise_failure(
 def failure_of(error: Exception, remote: bool) -> BackendError:
     """Return the error that a worker sends to the supervisor when a call of one of its methods has failed."""
     failure = BackendError(sentence_of(error, remote))
-    vars(failure)[ADVICE] = version_advice(error)
-    vars(failure)[WORKER_TRACEBACK] = traceback_of(error)
+    vars(failure).update(origin_of(error))
+    del vars(failure)[TRACE]  # only an error in training shows the user's frames
     return failure

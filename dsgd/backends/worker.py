@@ -22,7 +22,7 @@ from dsgd.backends.data_check import ExpectedData, check_data
 from dsgd.backends.devices import gpu_problem, gpus_of, load_torch
 from dsgd.backends.mixed_gpus import GpuModel, check_same_draws, model_of
 from dsgd.backends.transfer import state_template
-from dsgd.backends.worker_errors import anonymous, sentence_of, traceback_of
+from dsgd.backends.worker_errors import anonymous, origin_of, sentence_of
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import naming_gpu_errors, torch_error
 from dsgd.ensemble.heap import WORTH_RELEASING, keep_freed_memory, release_freed_memory
@@ -38,7 +38,6 @@ from dsgd.gossip import Distributed, PeerLost
 from dsgd.gossip.distributed.exchange import Blocks
 from dsgd.gossip.links import LinksTraits
 from dsgd.gradients.covariance import _recorded
-from dsgd.introspection.user_frames import Trace, trace_of, version_advice
 from dsgd.metrics import Values
 from dsgd.storage.host import _device_name
 from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
@@ -115,11 +114,9 @@ class Outcome:
     sentence: str = ""
     step: int = 0
     result: Result | None = None
-    trace: Trace | None = None  # the user's frames behind a failure
     cause: RuntimeError | None = None  # torch's error behind a failure of the GPU
     twin: str = ""  # the one that has diverged
-    advice: Sequence[str] = ()  # on a torch or Ray that is newer than tested
-    traceback: str = ""  # of a failure
+    origin: Mapping[str, Any] = field(default_factory=dict)  # of a failure; see `origin_of`
 
 
 @dataclass(frozen=True)
@@ -355,8 +352,7 @@ def train(sitting: Sitting, job: Job, me: int, host: str, meeting: Any, world: W
         trained = vars(error).get("result")  # of an error in the last measurement
         trained = _numbers_of(trained) if isinstance(trained, Result) else None
         cause = torch_error(error) if kind == "gpu_failed" else None
-        outcome = Outcome(kind, sentence_of(error, job.remote), result=trained, trace=trace_of(error), cause=cause)
-        sitting.end(replace(outcome, advice=version_advice(error), traceback=traceback_of(error)))
+        sitting.end(Outcome(kind, sentence_of(error, job.remote), result=trained, cause=cause, origin=origin_of(error)))
 
 
 def _numbers_of(result: Result) -> Result:

@@ -1,4 +1,8 @@
-"""Describe a worker's error for the driver and the run's folder, which records neither hosts nor a machine's paths."""
+"""Describe a worker's error for the driver and the run's folder, which records neither hosts nor a machine's paths.
+
+Pickle drops an error's traceback and its causes. So a worker sends `sentence_of` the error, and `origin_of` it as
+attributes for the error that the driver raises. That is a BackendError, or the original after `sign_error`.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +11,11 @@ import re
 import socket
 import sys
 from traceback import format_exception
+from typing import Any
 
 from dsgd.backends.data_check import OtherData
-from dsgd.errors import describe_error
-from dsgd.introspection.user_frames import _chain
+from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, GpuError, describe_error
+from dsgd.introspection.user_frames import ADVICE, TRACE, _chain, trace_of, version_advice
 
 PORT = r"(?=(\]?:|', )\d)"
 # Without a port, only the addresses of private networks count: 9.1.0.70 is a version of cuDNN.
@@ -39,9 +44,17 @@ def sentence_of(error: BaseException, remote: bool) -> str:
     return anonymous(sentence)
 
 
-def traceback_of(error: BaseException) -> str:
-    """Return an error's whole traceback, with relative paths."""
-    return relative_frames("".join(format_exception(error)))
+def origin_of(error: BaseException) -> dict[str, Any]:
+    """Return the attributes with an error's frames in the user's code, its advice on versions, and its traceback."""
+    traceback = relative_frames("".join(format_exception(error)))
+    return {TRACE: trace_of(error), ADVICE: version_advice(error), WORKER_TRACEBACK: traceback}
+
+
+def sign_error(error: Exception, worker_name: str) -> None:
+    """Add the origin and the sentence to an error that leaves a remote worker with its own class and message."""
+    vars(error).update(origin_of(error))
+    if not isinstance(error, GpuError):  # whose message the driver completes
+        vars(error)[WORKER_SENTENCE] = f"{worker_name} failed: {sentence_of(error, remote=True)}"
 
 
 def relative_frames(traceback: str) -> str:

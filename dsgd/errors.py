@@ -6,7 +6,6 @@ import re
 from bdb import BdbQuit
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from traceback import extract_tb
 from typing import Any
 
 from topologies.arguments import InputError as InputError
@@ -19,7 +18,6 @@ from topologies.arguments import problems_of as problems_of
 LONGEST_SENTENCE = 500
 # Attributes of an error from a worker: its whole traceback, and its description with the worker's name
 WORKER_TRACEBACK, WORKER_SENTENCE = "worker_traceback", "worker_sentence"
-USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in messages, by absolute path
 
 
 class Diverged(FloatingPointError):
@@ -168,23 +166,6 @@ def no_attribute(owner: str, name: str, offered: Sequence[str]) -> AttributeErro
 
 def dotted(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
-
-
-def describe_error(error: BaseException) -> str:
-    """Return the name of the error's class, its message, and the line of a plug-in that led to it."""
-    return vars(error).get(WORKER_SENTENCE) or with_place(f"{type(error).__name__}: {error}", error)
-
-
-def with_place(message: str, error: BaseException) -> str:
-    """Append the user's file and line that led to an error, unless the message has them."""
-    return message if (place := place_of(error)) in message else f"{message}, in {place}"
-
-
-def place_of(error: BaseException) -> str:
-    """Return the user's file and its last line that led to an error or its cause; empty if none did."""
-    frames = [frame for one in (error.__cause__, error) if one is not None for frame in extract_tb(one.__traceback__)]
-    lines = [f"{USER_FILES[frame.filename]}, line {frame.lineno}" for frame in frames if frame.filename in USER_FILES]
-    return lines[-1] if lines else vars(error).get("user_line", "")
 
 
 def one_line(text: str) -> str:

@@ -25,8 +25,8 @@ from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.ensemble.timesheet import Spending
-from dsgd.errors import WORKER_TRACEBACK, describe_error, place_of
-from dsgd.introspection.user_frames import TRACE, keep_trace, mark_step
+from dsgd.errors import WORKER_TRACEBACK
+from dsgd.introspection.user_frames import PLACE, TRACE, describe_error, keep_trace, mark_step, place_of
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
 from dsgd.storage.shards import PIECE, TensorBytes, Tensors, empty_like, header_of, in_file_order, map_tensors
@@ -281,7 +281,7 @@ def _portable(outcome: Outcome, sent: Callable[[Tensors], Any] = own_leaves) -> 
         return replace(outcome, twin_params=sent(outcome.twin_params), run=None)  # type: ignore[arg-type]  # see Result.run
     if isinstance(trained := vars(outcome).get("result"), Result):
         vars(outcome)["result"] = _portable(trained)
-    vars(outcome)["user_line"] = place_of(outcome)  # pickle drops the traceback
+    vars(outcome)[PLACE] = place_of(outcome)  # pickle drops the traceback
     keep_trace(outcome)
     try:
         pickle.loads(pickle.dumps(outcome))

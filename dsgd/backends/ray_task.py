@@ -20,6 +20,7 @@ from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.timesheet import ACTIVITIES, Timesheet
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged
+from dsgd.introspection.user_frames import PLACE
 from dsgd.storage.host import environment
 from dsgd.training.engine.loop import Result, Stopped
 
@@ -130,7 +131,7 @@ class _SignedGroup:
     def _signed(self, outcome: Outcome, row: dict[str, Any]) -> Outcome:
         if isinstance(outcome, Result):
             return replace(outcome, seconds=sum(row[name] for name in ACTIVITIES), worker_times=(row,))
-        is_of_driver = "user_line" in vars(outcome)  # an error of a callback or of the folder has come from there
+        is_of_driver = PLACE in vars(outcome)  # an error of a callback or of the folder has come from there
         if is_of_driver or isinstance(outcome, Diverged | Stopped):
             return outcome
         self.has_failed_run = True

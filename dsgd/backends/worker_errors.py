@@ -14,8 +14,8 @@ from traceback import format_exception
 from typing import Any
 
 from dsgd.backends.data_check import OtherData
-from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, GpuError, describe_error
-from dsgd.introspection.user_frames import ADVICE, TRACE, _chain, trace_of, version_advice
+from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, GpuError
+from dsgd.introspection.user_frames import ADVICE, TRACE, _chain, describe_error, trace_of, version_advice
 
 PORT = r"(?=(\]?:|', )\d)"
 # Without a port, only the addresses of private networks count: 9.1.0.70 is a version of cuDNN.

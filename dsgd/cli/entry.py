@@ -26,11 +26,10 @@ from dsgd.cli.advice import for_command
 from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import USER_FILES, ConfigError, UnknownKey, UserError, cut, one_line
-from dsgd.introspection.user_frames import is_debugging, trace_of, version_advice
+from dsgd.errors import ConfigError, UnknownKey, UserError, cut, one_line
+from dsgd.introspection.user_frames import USER_FILES, is_debugging, place_of, trace_of, version_advice
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
-from dsgd.training.provenance.plugins import place_of
 
 
 def told(error: BaseException) -> tuple[int, Sequence[str]]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from inspect import isfunction, ismethod, unwrap
 
 from dsgd.ensemble.params import Params, Scaled
-from dsgd.errors import USER_FILES, InputError, KnobError
+from dsgd.errors import InputError, KnobError
+from dsgd.introspection.user_frames import USER_FILES
 
 
 def materialize(p: Params) -> Params:

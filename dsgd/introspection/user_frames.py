@@ -6,22 +6,27 @@ The error keeps its class, so handlers of dsgd's exceptions still catch it.
 
 from __future__ import annotations
 
+import inspect
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dis import opname
 from linecache import getline
-from traceback import StackSummary, extract_tb, format_exception
+from pathlib import Path
+from traceback import StackSummary, extract_tb, format_exception, walk_stack
 from types import TracebackType
 from typing import Any, NamedTuple
 
-from dsgd.errors import USER_FILES, WORKER_TRACEBACK, Diverged, one_line
+from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, Diverged, one_line
 from dsgd.introspection.own_code import is_installed
 from dsgd.introspection.versions import TESTED, newer_than_tested
 
 OURS = ("dsgd.", "topologies.")
 TRACE = "user_trace"  # the attribute of an error that holds its `Trace`
 ADVICE = "version_advice"  # the attribute that holds its `version_advice`
+PLACE = "user_line"  # the attribute that holds its `place_of`, once it has been sent to another process
+USER_FILES: dict[str, str] = {}  # the names of plug-ins and their imports in messages, by absolute path
+LONGEST_CODE = 100  # characters of a line that a message quotes
 
 
 class Trace(NamedTuple):
@@ -112,6 +117,43 @@ def trace_of(error: BaseException) -> Trace | None:
         file = USER_FILES.get(frame.filename, frame.filename)  # on a worker, a plug-in has another absolute path
         frames.append((file, frame.lineno or 0, frame.name, frame.line))
     return Trace(frames, moment, _layer(entries), "".join(format_exception(error)), marks.get("failed_example", ""))
+
+
+def place_of(error: BaseException) -> str:
+    """Return the last line of a plug-in that led to an error, or else to its cause; empty if none did."""
+    links = [error] if error.__cause__ is None else [error, error.__cause__]
+    for link in links:
+        for frame in reversed(extract_tb(link.__traceback__)):
+            if frame.filename in USER_FILES:
+                return f"{USER_FILES[frame.filename]}, line {frame.lineno}"
+    return str(vars(error).get(PLACE, ""))
+
+
+def with_place(message: str, error: BaseException) -> str:
+    """Append the user's file and line that led to an error, unless the message has them."""
+    return message if (place := place_of(error)) in message else f"{message}, in {place}"
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the name of the error's class, its message, and the line of a plug-in that led to it."""
+    return vars(error).get(WORKER_SENTENCE) or with_place(f"{type(error).__name__}: {error}", error)
+
+
+def running_line(is_boundary: Callable[[str], bool]) -> str:
+    """Return the innermost line of the user's code that is running now, with its text; empty if there is none.
+
+    The search ends at the first caller for whose module's name `is_boundary` is true.
+    """
+    for frame, number in walk_stack(inspect.currentframe()):
+        module = frame.f_globals.get("__name__", "")
+        if is_boundary(module):
+            break
+        if not is_installed(module):
+            file = frame.f_code.co_filename
+            place = f"{Path(file).name}, line {number}"
+            code = getline(file, number).strip()[:LONGEST_CODE]
+            return f"{place}: `{code}`" if code else place
+    return ""
 
 
 def version_advice(error: BaseException) -> Sequence[str]:

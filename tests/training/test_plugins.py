@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from dsgd.gradients import GRADIENTS
+from dsgd.introspection.user_frames import place_of
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.fingerprint import key, origin
 from dsgd.training.run import Run
@@ -126,5 +127,5 @@ def test_the_line_of_a_user_s_own_file_that_led_to_an_error_is_known(tmp_path):
     (tmp_path / "own.py").write_text("def divided(x):\n    return 1 / x\n")
     with pytest.raises(ZeroDivisionError) as caught:
         plugins.load(tmp_path / "own.py").divided(0)
-    assert plugins.place_of(caught.value) == f"{tmp_path / 'own.py'}, line 2"
-    assert plugins.place_of(ValueError("nobody's")) == ""
+    assert place_of(caught.value) == f"{tmp_path / 'own.py'}, line 2"
+    assert place_of(ValueError("nobody's")) == ""

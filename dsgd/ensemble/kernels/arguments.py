@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.outputs import OutputLayout
-from dsgd.errors import KnobError, UserError, with_place
+from dsgd.errors import KnobError, UserError
 from dsgd.introspection.signatures import signature
+from dsgd.introspection.user_frames import with_place
 
 if TYPE_CHECKING:
     from torch import Tensor, nn

@@ -26,7 +26,7 @@ from dsgd.ensemble.kernels.worker import Done, Worker
 from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import thread_count, torch_threads
-from dsgd.errors import with_place
+from dsgd.introspection.user_frames import with_place
 
 if TYPE_CHECKING:
     from torch import Tensor

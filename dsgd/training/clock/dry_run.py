@@ -15,13 +15,14 @@ from dsgd.ensemble.ledger import Ledger, Message, Messages
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.ensemble.rng import Row
 from dsgd.ensemble.state import STATISTICS, State
-from dsgd.errors import KnobError, UserError, describe_error
+from dsgd.errors import KnobError, UserError
 from dsgd.gossip.links import Round
 from dsgd.gossip.mailbox import NO_AVERAGE
 from dsgd.gossip.mixers import Mixer
 from dsgd.gossip.neighbourhoods import Heard, heard_by_mixing
 from dsgd.gossip.shared_part import SharedPart, shared_part
 from dsgd.gossip.strategies import ONCE
+from dsgd.introspection.user_frames import describe_error
 from dsgd.training import modifiers
 from dsgd.training.clock.event_clock import FRESH, NEWEST, pair_messages
 from dsgd.training.clock.messages import messages_of, new_ledger

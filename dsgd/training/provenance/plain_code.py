@@ -21,8 +21,9 @@ from dsgd.data.examples import DataSet
 from dsgd.data.returned import data_set_of
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.process_state import PROCESS_STATE
-from dsgd.errors import ConfigError, InputError, describe_error, with_place
+from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.signatures import required_arguments, signature
+from dsgd.introspection.user_frames import describe_error, with_place
 from dsgd.models.model import ModelTraits
 from dsgd.models.own import BESIDE, CLASSES, SHAPES, call_factory, model_class
 from dsgd.training.settings.parts import plain

@@ -18,9 +18,9 @@ from traceback import extract_tb
 from types import ModuleType
 from typing import Any
 
-from dsgd.errors import USER_FILES, ConfigError, InputError, describe_error
-from dsgd.errors import place_of as place_of
+from dsgd.errors import ConfigError, InputError
 from dsgd.introspection.own_code import code_digest
+from dsgd.introspection.user_frames import USER_FILES, describe_error
 from dsgd.storage.files import check_plain
 from dsgd.training.provenance.own_modules import Loader, Module, importable, modules_of, package_of
 

@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import inspect
-import linecache
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
-from traceback import walk_stack
 from typing import Any
 
 from torch import Tensor
 from torch.autograd.function import BackwardCFunction
 from torch.overrides import TorchFunctionMode
 
-from dsgd.introspection.own_code import is_installed
+from dsgd.introspection.user_frames import running_line
 
-LONGEST_CODE = 100
 NO_ARITHMETIC = ("view", "frombuffer", "new_full", "get")  # they reinterpret bits, fill in, or read an attribute
 
 
@@ -68,14 +63,14 @@ class Origins(TorchFunctionMode):
         name = func.__name__.strip("_")
         for tensor in _tensors_in(result):
             if tensor.grad_fn is not None:
-                self._watch_backward(tensor.grad_fn, Origin(f"the derivative of {name}", _user_line()))
+                self._watch_backward(tensor.grad_fn, Origin(f"the derivative of {name}", running_line(_opens_block)))
             if "empty" in name or _is_finite(tensor):
                 continue
             if known:
                 self.forward = known[0]
             elif name not in NO_ARITHMETIC and not with_nan and (not spoilt or tensor.isnan().any()):
                 rows = tensor.isfinite().reshape(*tensor.shape[:1], -1).all(dim=-1).flatten()
-                self.forward = Origin(name, _user_line(), rows.tolist())
+                self.forward = Origin(name, running_line(_opens_block), rows.tolist())
             else:
                 continue
             self._origins[id(tensor)] = self.forward
@@ -112,13 +107,6 @@ def _is_finite(tensor: Tensor) -> bool:
     return True
 
 
-def _user_line() -> str:
-    """Return the innermost line of the user's code inside the watched block; empty if there is none."""
-    for frame, number in walk_stack(inspect.currentframe()):
-        module, file = frame.f_globals.get("__name__", ""), frame.f_code.co_filename
-        if module != __name__ and module.startswith(str(__package__)):
-            break
-        if not is_installed(module):
-            code = linecache.getline(file, number).strip()[:LONGEST_CODE]
-            return f"{Path(file).name}, line {number}" + (code and f": `{code}`")
-    return ""
+def _opens_block(module: str) -> bool:
+    """Return True for the modules that run a watched block. Their callers are outside it."""
+    return module != __name__ and module.startswith(str(__package__))

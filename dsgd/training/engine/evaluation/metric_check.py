@@ -16,13 +16,13 @@ from dsgd.ensemble.rng import normal_rows
 from dsgd.ensemble.threads import side_by_side
 from dsgd.errors import KnobError, UserError
 from dsgd.introspection.purity import is_pure
+from dsgd.introspection.user_frames import place_of
 from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.module_function import ModuleFunction
 from dsgd.models import MODELS
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.evaluation.measuring import columns_of, snapshot_here
-from dsgd.training.provenance.plugins import place_of
 from dsgd.training.recipe.losses import LOSSES
 from dsgd.training.recipe.optimizers import OptimizerTraits
 from dsgd.training.settings.registry import name_of

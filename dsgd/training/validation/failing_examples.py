@@ -48,6 +48,21 @@ def finding_example(run: Run) -> Iterator[None]:
         raise
 
 
+def failing_alone(indices: np.ndarray, fails: Callable[[np.ndarray], bool]) -> Iterator[int]:
+    """Yield, in their order, the examples that fail on their own. `fails` passes some examples as one batch.
+
+    It is a bisection, so a batch that passes clears all its examples.
+    """
+    if not fails(indices):
+        return
+    if len(indices) == 1:
+        yield int(indices[0])
+        return
+    half = len(indices) // 2
+    yield from failing_alone(indices[:half], fails)
+    yield from failing_alone(indices[half:], fails)
+
+
 def _search(run: Run, error: Exception) -> str:
     """Pass the data through the initial model, and return a sentence on the first example that fails; else ""."""
     outline = weightless(run)
@@ -101,7 +116,7 @@ def _first_failing(count: int, failure: Callable[[np.ndarray], object], place: o
         chunk = np.arange(start, min(start + CHUNK, count))
         if failure(chunk) == place:
             # If none fails alone, the cause is the size of the batch.
-            return next((int(single[0]) for single in chunk[:, None] if failure(single) == place), None)
+            return next(failing_alone(chunk, lambda indices: failure(indices) == place), None)
     return None
 
 

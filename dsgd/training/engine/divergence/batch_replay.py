@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any
@@ -14,6 +13,7 @@ from dsgd.ensemble.objective import Batch, Objective, Tilted
 from dsgd.ensemble.params import Params
 from dsgd.training.engine.divergence.origins import Origins
 from dsgd.training.recipe.batch_loss import BatchLoss
+from dsgd.training.validation.failing_examples import failing_alone
 
 MOST_EXAMPLES = 5  # that a message lists
 
@@ -62,28 +62,22 @@ class BatchReplay:
 
     def examples(self, indices: np.ndarray) -> str:
         """Say which examples fail on their own. `indices` (B,) are their numbers in the user's data."""
-        places = np.unique(indices, return_index=True)[1].tolist()
-        failing = list(islice(self._failing(places), MOST_EXAMPLES + 1))
+        places = np.unique(indices, return_index=True)[1]
+        failing = list(islice(failing_alone(places, self._fails_on), MOST_EXAMPLES + 1))
         if not failing:
             return "no example was found that causes it alone"
         if len(failing) == 1:
             return f"training example {indices[failing[0]]} causes it"
         listed = ", ".join(map(str, indices[failing[:MOST_EXAMPLES]]))
-        if failing == places[: MOST_EXAMPLES + 1]:  # also if the model needs examples that differ
+        if failing == places[: MOST_EXAMPLES + 1].tolist():  # also if the model needs examples that differ
             return "no single example stands out"
         return f"training examples {listed}{' and more' * (len(failing) > MOST_EXAMPLES)} cause it"
 
-    def _failing(self, places: list[int]) -> Iterator[int]:
-        """Yield the examples that fail alone, by bisection."""
-        chosen = places * 2 if len(places) == 1 else places  # batch normalisation needs two
+    def _fails_on(self, places: np.ndarray) -> bool:
+        """True if the examples at these places of the mini-batch fail without the others."""
+        chosen = np.resize(places, max(2, len(places))).tolist()  # batch normalization needs two
         batch = replace(self.batch, x=self.batch.x[chosen], y=self.batch.y[chosen])
-        if not BatchReplay(batch, self.params).fails():
-            return
-        if len(places) == 1:
-            yield places[0]
-        else:
-            yield from self._failing(places[: len(places) // 2])
-            yield from self._failing(places[len(places) // 2 :])
+        return BatchReplay(batch, self.params).fails()
 
 
 def _without_vmap(loss: Any) -> Any:

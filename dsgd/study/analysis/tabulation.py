@@ -5,7 +5,7 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from dataclasses import dataclass, field, replace
-from itertools import product
+from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms
@@ -43,7 +43,7 @@ from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.keys import Key
@@ -150,76 +150,129 @@ def table(
     symptoms: Mapping[Key, Sequence[Symptom]] | None = None,
 ) -> PaperTable:
     """Return the last values as means with their spread; `Results.tabulate` explains the options."""
-    layout = resolve_options(results, layout or Layout(), "rows", "columns", "bold", "show", "over")
+    if layout is None:
+        layout = Layout()
+    layout = resolve_options(results, layout, "rows", "columns", "bold", "show", "over")
     grid = _grid(results, layout)
-    arms, percent = grid.arms, layout.percent if isinstance(layout.percent, bool) else listed(layout.percent)
+    outcomes = _outcomes(grid.arms, measured, layout)
+    means = [quantity for quantity in outcomes if not quantity.goal]
+    costs = [quantity for quantity in outcomes if quantity.goal]
+
+    compared, among = _compared(grid, layout)
+    directions = _directions(means, layout, bool(costs))
+    mean_blocks, far_seeds = _mean_blocks(grid, zip(means, directions, strict=True), among, layout)
+    blocks = mean_blocks + _cost_blocks(grid, costs, among, layout)
+    if not any(entry.best for entry in _entries_of(blocks)):
+        compared = ""
+
+    run_symptoms = [symptoms.get(key, ()) if symptoms else () for key in grid.arms.keys]
+    if layout.flag:
+        blocks = _with_daggers(grid, blocks, means, run_symptoms)
+    else:  # programs rely on the text of the cells
+        for sentence in (*count_symptoms(run_symptoms), *far_seeds):
+            warnings.warn(sentence, stacklevel=4)
+        run_symptoms, far_seeds = [], []
+
+    skipped, has_gaps = _empty_cells(grid, unsupported)
+    blocks = [(head, {**entries, **skipped}) for head, entries in blocks]
+    heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(means))
+
+    notes = []
+    if means:
+        notes += _notes(grid, layout, means, _entries_of(mean_blocks), has_gaps)
+    elif has_gaps:
+        notes.append(NO_NUMBER)
+    if costs:
+        notes += notes_on(grid.histories, costs, bool(layout.spread))
+    notes += _network_notes(grid.arms, outcomes, networks)
+    notes += _stopping_notes(grid.arms, means, selections)
+    notes += _failure_notes(run_symptoms, unsupported)
+
+    return PaperTable(
+        heads,
+        body,
+        notes,
+        spread=SPREADS[layout.spread] if layout.spread else "",
+        compared=compared.removeprefix("mean ") if costs else compared,
+        texts=_texts(grid, outcomes),
+        costs=_costs(grid, costs),
+        constant=_constant_columns(grid, layout),
+        far_seeds=far_seeds,
+        symptoms=[*dict.fromkeys(symptom.name for symptom in chain.from_iterable(run_symptoms))],
+    )
+
+
+def _outcomes(arms: Arms, measured: Sequence[str], layout: Layout) -> list[Outcome]:
+    """Return the `measured` quantities, by default the main one, and the costs of the layout's targets."""
+    percent = layout.percent if isinstance(layout.percent, bool) else listed(layout.percent)
     main = main_column(arms.histories)
     if layout.has_targets:
-        outcomes = with_targets(arms.histories, measured, layout.target, main, percent)
-    else:
-        outcomes = [outcome(arms.histories, name, percent) for name in measured or [main]]
-    compared, among = _compared(grid, layout)
-    last, costs = [one for one in outcomes if not one.goal], [one for one in outcomes if one.goal]
+        return with_targets(arms.histories, measured, layout.target, main, percent)
+    if not measured:
+        measured = [main]
+    return [outcome(arms.histories, name, percent) for name in measured]
+
+
+def _mean_blocks(
+    grid: _Grid, directed: Iterable[tuple[Outcome, int]], among: Sequence[Sequence[Place]], layout: Layout
+) -> tuple[list[Block], list[str]]:
+    """Return a block for each pair of a quantity and its direction, and a sentence for each seed far from the rest."""
     blocks: list[Block] = []
     far: dict[tuple[Place, object], str] = {}  # one sentence for a seed, however many of its numbers are far
-    for one, better in zip(last, _directions(last, layout, bool(costs)), strict=True):
-        unit, entries = _numbers(grid, one, layout)
-        head = unit.after(layout.label(one.name))
+    for quantity, better in directed:
+        unit, entries = _numbers(grid, quantity, layout)
+        head = unit.after(layout.label(quantity.name))
         for place, runs in grid.cells.items():
-            if seed := one.far_seed(arms, runs):
+            if seed := quantity.far_seed(grid.arms, runs):
                 far.setdefault((place, seed.seed), seed.sentence(grid.name_of(place), head, unit.size))
                 if layout.flag:
                     entries[place] = replace(entries[place], far=f"seed {seed.seed}: {seed.text(unit.size)}")
         blocks.append((head, _with_best(entries, among, better)))
-    numbers = [entry for _, entries in blocks for entry in entries.values()]
-    blocks += _cost_blocks(grid, costs, among, layout)
-    marked = any(entry.best for _, entries in blocks for entry in entries.values())
+    return blocks, [*far.values()]
 
-    by_run = [(symptoms or {}).get(key, ()) for key in arms.keys]
-    if not layout.flag:  # programs rely on the text of the cells
-        for sentence in (*count_symptoms(by_run), *far.values()):
-            warnings.warn(sentence, stacklevel=4)
-        far = {}
-        by_run = [()] * len(by_run)
-    flagged = {place for place, runs in grid.cells.items() if any(by_run[run] for run in runs)}
+
+def _with_daggers(
+    grid: _Grid, blocks: Sequence[Block], means: Sequence[Outcome], run_symptoms: Sequence[Sequence[Symptom]]
+) -> list[Block]:
+    """Flag the cells in which a run has a symptom. The first blocks are those of `means`."""
+    flagged = {place for place, runs in grid.cells.items() if any(run_symptoms[run] for run in runs)}
     # Failed training does not call the bytes or the seconds of a run into question, unless the table has nothing else.
-    spared = {number for number, one in enumerate(last) if one.column in ("bytes_sent", SECONDS)}
-    for number in sorted({*range(len(blocks))} - spared or spared):
-        head, cells = blocks[number]
-        blocks[number] = head, {at: replace(one, flagged=at in flagged) for at, one in cells.items()}
+    spared = {number for number, quantity in enumerate(means) if quantity.column in ("bytes_sent", SECONDS)}
+    if len(spared) == len(blocks):
+        spared = set()
+    marked: list[Block] = []
+    for number, (head, entries) in enumerate(blocks):
+        if number not in spared:
+            entries = {place: replace(entry, flagged=place in flagged) for place, entry in entries.items()}
+        marked.append((head, entries))
+    return marked
 
-    empty = set(product(grid.lines, arms.ordered(grid.columns))) - grid.cells.keys()
-    places = (
-        tuple(tuple(map(dict(key.shown).get, names)) for names in (grid.rows, grid.columns))
-        for key in unsupported or ()
-    )
-    skipped = dict.fromkeys(empty.intersection(places), Entry("unsupported"))
-    blocks = [(head, {**entries, **skipped}) for head, entries in blocks]
-    heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(last))
-    gaps = len(skipped) < len(empty)
-    notes = _notes(grid, layout, last, numbers, gaps) if last else [NO_NUMBER] * gaps
-    notes += notes_on(grid.histories, costs, bool(layout.spread)) if costs else []
-    if any(one.column == SECONDS for one in outcomes) and len(names := {*arms.networks(networks)} - {""}) == 1:
-        notes.append(f"The seconds are simulated on the network {names.pop()}.")
-    selected = [(selections or {}).get(key, Selection()) for key in arms.keys]
-    shown = [one.column for one in last if not one.target]
-    if early := sum(one.stopped for one in selected):
-        notes.append(f"{early} of {len(arms.keys)} runs {stopped_early(shown)}.")
-    notes += selection_notes(shown, selected)
-    notes += [f"†: {sentence}." for sentence in count_symptoms(by_run)]
+
+def _empty_cells(grid: _Grid, unsupported: Mapping[Key, str] | None) -> tuple[dict[Place, Entry], bool]:
+    """Return the cells that have only unsupported runs, and True if further cells have no run."""
+    empty = set(product(grid.lines, grid.arms.ordered(grid.columns))) - grid.cells.keys()
+    skipped = {}
     if unsupported:
-        notes.append(f"Not supported: {'; '.join(dict.fromkeys(str(key.without([SEED])) for key in unsupported))}.")
-    compared = compared.removeprefix("mean ") if costs else compared
-    spread = SPREADS.get(layout.spread or "", "")
-    # Programs rely on the columns of their LaTeX, too.
-    asked = [*listed(layout.rows), *listed(layout.show or ())] if layout.flag else grid.left
-    constant = [i for i, name in enumerate(grid.left) if name not in asked and len(arms.groups([name])) == 1]
-    texts = _texts(grid, outcomes)
-    cost_values = _costs(grid, costs)
-    flags = [*dict.fromkeys(one.name for some in by_run for one in some)]
-    return PaperTable(
-        heads, body, notes, spread, compared * marked, texts, cost_values, constant, [*far.values()], flags
-    )
+        for key in unsupported:
+            settings = dict(key.shown)
+            place = tuple(map(settings.get, grid.rows)), tuple(map(settings.get, grid.columns))
+            if place in empty:
+                skipped[place] = Entry("unsupported")
+    return skipped, len(skipped) < len(empty)
+
+
+def _entries_of(blocks: Sequence[Block]) -> list[Entry]:
+    return [*chain.from_iterable(entries.values() for _, entries in blocks)]
+
+
+def _constant_columns(grid: _Grid, layout: Layout) -> list[int]:
+    """Return the indices of the columns with a setting that all runs share, unless the user asked for it."""
+    if not layout.flag:  # programs rely on the columns of their LaTeX
+        return []
+    asked = listed(layout.rows)
+    if layout.show:
+        asked += listed(layout.show)
+    return [i for i, name in enumerate(grid.left) if name not in asked and len(grid.arms.groups([name])) == 1]
 
 
 def _arranged(
@@ -433,3 +486,30 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
         NO_NUMBER: gaps or NOTHING in numbers,
     }
     return notes + [note for note, needed in marks.items() if needed]
+
+
+def _network_notes(arms: Arms, outcomes: Sequence[Outcome], networks: Networks) -> list[str]:
+    """Name the network, if the table has simulated seconds and all are of the same network."""
+    if not any(quantity.column == SECONDS for quantity in outcomes):
+        return []
+    names = {*arms.networks(networks)} - {""}
+    return [f"The seconds are simulated on the network {names.pop()}."] if len(names) == 1 else []
+
+
+def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Key, Selection] | None) -> list[str]:
+    """Say how many runs stopped early, and how the models behind the numbers were selected."""
+    selected = [selections.get(key, Selection()) if selections else Selection() for key in arms.keys]
+    columns = [quantity.column for quantity in means if not quantity.target]
+    notes = []
+    if stopped := sum(selection.stopped for selection in selected):
+        notes.append(f"{stopped} of {len(arms.keys)} runs {stopped_early(columns)}.")
+    return [*notes, *selection_notes(columns, selected)]
+
+
+def _failure_notes(run_symptoms: Sequence[Sequence[Symptom]], unsupported: Mapping[Key, str] | None) -> list[str]:
+    """Explain the daggers, and name the settings that are not supported."""
+    notes = [f"†: {sentence}." for sentence in count_symptoms(run_symptoms)]
+    if unsupported:
+        names = dict.fromkeys(str(key.without([SEED])) for key in unsupported)
+        notes.append(f"Not supported: {'; '.join(names)}.")
+    return notes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 from dataclasses import dataclass, replace
-from itertools import product
+from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
@@ -205,44 +205,99 @@ def panel(
     Raises:
         InputError: No run has such a column or setting.
     """
-    look = look or Look()
-    own = {name for key in results for name, _ in selectors(key)}
-    arms = arms_of(results, **look.settings, x=[x] * (x in own))
+    if look is None:
+        look = Look()
+    over_setting = any(x in dict(selectors(key)) for key in results)
+    setting = x if over_setting else ""
+    arms = arms_of(results, **look.settings, x=[x] if over_setting else [])
     percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
     y = outcome(arms.histories, column, percent)
-    unnamed = [key for key in results if not (key._alias and key.paths)]
-    hidden = set(arms.following) - {name for key in unnamed for name, _ in key.settings}
+
     # Colours and dashes are given out over all runs, so that all panels have the same.
     named = replace(arms, names=[name for name in arms.names if name not in apart])
-    curves, scheme = _curves(named, look, x if x in own else "", hidden)
+    curves, scheme = _curves(named, look, setting, _hidden_settings(results, arms))
     if only is not None:
-        curves = {name: some for name, runs in curves.items() if (some := [run for run in runs if run in only])}
-    ticks: Sequence[str | float] = ()
-    if x in own:
-        along, (points, ticks, wide) = None, _over_setting(arms, curves, y, x)
+        curves = _narrow_curves(curves, only)
+
+    if over_setting:
+        along = None
+        points, ticks, wide = _over_setting(arms, curves, y, x)
     else:
-        along, wide = outcome(arms.histories, x, percent), ""
-        points = _over_column(arms, curves, y, along)
-    histories = {name: [arms.histories[run] for run in runs] for name, runs in curves.items()}
-    counts = {name: _count(runs, points[name], y, along) for name, runs in histories.items()}
-    labels = {name: name if scheme else f"{name} {count}".strip() for name, count in counts.items()}
-    series = [_series(labels[name], some, y, along, look.band) for name, some in points.items()]
-    wide = "x" if along and along.column == SECONDS and end_far_apart(series) else wide
-    log = wide + "y" * is_wide(y.column, series) if look.log is None else look.log
+        along = outcome(arms.histories, x, percent)
+        points, ticks, wide = _over_column(arms, curves, y, along), (), ""
+
+    series, counts = [], {}
+    for name, runs in curves.items():
+        counts[name] = _count([arms.histories[run] for run in runs], points[name], y, along)
+        label = name if scheme else f"{name} {counts[name]}".strip()
+        series.append(_series(label, points[name], y, along, look.band))
+
+    log = _wide_axes(series, along, y, wide) if look.log is None else look.log
+    _check_log(log, ticks, x)
+    if only is None:  # otherwise `panels` chooses the scale
+        series = [_positive(curve, log) for curve in series]
+
+    facets = _facet_names(arms, look, min(only) if only else 0)
+    return Panel(
+        xlabel=in_print(along.column if along else x),
+        ylabel=y.name,
+        series=series,
+        logarithmic=log,
+        ticks=ticks,
+        units=_units(series, along, y),
+        scheme=scheme,
+        incomplete=_incomplete_curves(counts, facets) if scheme else [],  # without a scheme the labels have the counts
+        over_setting=over_setting,
+        far=_far_seeds(arms, curves, y, facets, setting),
+    )
+
+
+def _hidden_settings(keys: Collection[Key], arms: Arms) -> set[str]:
+    """Return the settings that stay out of the curves' names: those that only follow from others."""
+    hidden = set(arms.following)
+    for key in keys:
+        if not (key._alias and key.paths):
+            hidden -= {name for name, _ in key.settings}
+    return hidden
+
+
+def _narrow_curves(curves: Mapping[str, list[int]], only: Collection[int]) -> dict[str, list[int]]:
+    """Keep `only` these runs of each curve, and drop the curves that have none of them."""
+    narrowed = {}
+    for name, runs in curves.items():
+        if kept := [run for run in runs if run in only]:
+            narrowed[name] = kept
+    return narrowed
+
+
+def _wide_axes(series: Sequence[Series], x: Outcome | None, y: Outcome, wide: str) -> str:
+    """Return the axes that a logarithmic scale suits. `wide` is "x" if it suits the values of a setting."""
+    if x and x.column == SECONDS and end_far_apart(series):
+        wide = "x"
+    return wide + "y" if is_wide(y.column, series) else wide
+
+
+def _check_log(log: str, ticks: Sequence[str | float], x: str) -> None:
+    """Raise KnobError if an axis of names is to be logarithmic."""
     if "x" in log and any(isinstance(tick, str) for tick in ticks):
         raise bad_value("log", log, f"y or none, since the values of {x} are names")
-    if only is None:  # otherwise `panels` chooses the scale
-        series = [_positive(one, log) for one in series]
-    units = _unit(along, [at for one in series for at in one.x]), _unit(y, [at for one in series for at in one.y])
-    where = _facet_names(arms, look, min(only or [0]))
-    short = [
-        f"{', '.join(filter(None, [*where, name]))} {count}".strip()
-        for name, count in counts.items()
-        if count and scheme
-    ]
-    far = _far_seeds(arms, curves, y, where, "" if along else x)
-    xlabel = in_print(along.column if along else x)
-    return Panel(xlabel, y.name, series, log, ticks, units, scheme, short, over_setting=along is None, far=far)
+
+
+def _units(series: Sequence[Series], x: Outcome | None, y: Outcome) -> tuple[Unit, Unit]:
+    """Return the units of the x-axis and the y-axis."""
+    xs = [*chain.from_iterable(curve.x for curve in series)]
+    ys = [*chain.from_iterable(curve.y for curve in series)]
+    return _unit(x, xs), _unit(y, ys)
+
+
+def _incomplete_curves(counts: Mapping[str, str], facets: Sequence[str]) -> list[str]:
+    """Name each curve that lacks runs, after its panel's row and column, and with its count."""
+    texts = []
+    for name, count in counts.items():
+        if count:
+            full_name = ", ".join(filter(None, [*facets, name]))
+            texts.append(f"{full_name} {count}".strip())
+    return texts
 
 
 def _far_seeds(

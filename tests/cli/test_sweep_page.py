@@ -158,6 +158,15 @@ def test_captions_explain_short_and_missing_curves(dsgd_command):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_long_table_of_several_sweeps_counts_its_rows(swept, dsgd_command):
+    words = ["topology.graph=ring,star,complete", "task.partition=dirichlet", "task.partition.alpha=2,8"]
+    dsgd_command("run", *SMALL, *words, "--out", "more")
+    assert dsgd_command("compare", swept, "more", "--out", "a.html")[0] == 0
+    assert "12 rows. " in read("a.html")[1]
+
+
+@pytest.mark.slow
 def test_runs_without_metrics_are_not_called_unfinished(dsgd_command):
     dsgd_command("run", *SMALL, "metrics=[]", "seed=0,1", "--out", "a")
     assert [dsgd_command(command, "a", "--out", "a.html")[0] for command in ("compare", "report")] == [0, 0]

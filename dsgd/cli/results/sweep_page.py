@@ -5,7 +5,9 @@ from __future__ import annotations
 import csv
 import io
 import math
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import cached_property
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
@@ -36,7 +38,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from dsgd.reports.figures import Figure
+    from dsgd.reports.paper import Panel
     from dsgd.reports.paper_table import PaperTable
+    from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.loading import Reading
 
 MOST_PANELS = 12  # of one metric
@@ -78,55 +82,136 @@ def table_of_means(finished: Results, last: bool = False) -> PaperTable | None:
 def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     """Return the contents of the page. The table has the `finished` runs; the figures have all `started` ones."""
     metrics = metrics_of(started)
-    found = _single_runs(reading, started, metrics, finished._reported(metrics))
-    if means := table_of_means(finished):
-        caption = " ".join(means._notes("Bold")).replace("95 % interval", "95 % confidence interval")
-        caption = f"{len(means.rows)} rows. " * (len(means.rows) > 10) + caption  # a long table scrolls
-        found.means = Table("Final values", means.columns, means.rows, caption, names=True)
-        found.best = {(i, j) for i, row in enumerate(means.entries) for j, cell in enumerate(row) if cell.best}
-        found.exported = [_exported("Final values", means)]
-        found.warnings = [*found.warnings, *means.far_seeds]
-        if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
-            found.exported = [_exported("Final values", last), _exported("Selected models", means)]
+    page = _single_runs(reading, started, metrics, finished._reported(metrics))
+    _add_means(page, finished, metrics)
     if len(reading.folders) == 1:
-        found.tuning = tuning_table(reading.folders[0][0])
-    records = {key: reading.records[path] for key, (path, _) in finished._recorded.items()}
-    found.geometry = geometry_figures(lowest_seeds({key: one for key, one in records.items() if one.status == "ok"}))
+        page.tuning = tuning_table(reading.folders[0][0])
+    page.geometry = _geometry(reading, finished)
+
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
     if not curves or all(map(diverged, started.values())):
-        return found
-    # Runs that differ only in their network have the same curves, except over seconds.
-    untimed = Results({short: started[key] for key, short in without_networks(started).items()})
-    untimed = untimed if len(untimed) < len(started) else started
-    layout = _choose_look(untimed, curves[0])[0]
-    shown = arms_of(untimed, **layout.settings).histories
-    stopped = bool(reading.used(["stopped early"]))
+        return page
+    plotter = _Plotter(
+        started,
+        untimed=_untimed(started),
+        main=curves[0],
+        has_unfinished=len(started) > len(finished),
+        has_stopped=bool(reading.used(["stopped early"])),
+        has_seconds=SECONDS in metrics,
+    )
+    x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
+    page.figures = plotter.training_figures(curves[1:], x)
+    page.costs = plotter.cost_figures()
+    return page
 
-    def figure(title: str, columns: Sequence[str], x: str) -> Figure:
-        runs = started if x == SECONDS else untimed
-        look, caption = _choose_look(runs, curves[0])
-        caption += "Unfinished runs are drawn so far, apart from finished ones. " * (len(started) > len(finished))
+
+def _add_means(page: Overview, finished: Results, metrics: Sequence[str]) -> None:
+    """Add the table of final values to the page, with its bold cells, its exports and its warnings."""
+    means = table_of_means(finished)
+    if means is None:
+        return
+    caption = " ".join(means._notes("Bold")).replace("95 % interval", "95 % confidence interval")
+    if len(means.rows) > 10:  # a long table scrolls
+        caption = f"{len(means.rows)} rows. {caption}"
+    page.means = Table("Final values", means.columns, means.rows, caption, names=True)
+    for i, row in enumerate(means.entries):
+        page.best.update((i, j) for j, cell in enumerate(row) if cell.best)
+    page.exported = [_exported("Final values", means)]
+    page.warnings = [*page.warnings, *means.far_seeds]
+    if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
+        page.exported = [_exported("Final values", last), _exported("Selected models", means)]
+
+
+def _geometry(reading: Reading, finished: Results) -> list[Figure]:
+    """Return the landscapes and spectra of the lowest seeds that ended well."""
+    records = {key: reading.records[path] for key, (path, _) in finished._recorded.items()}
+    successful = {key: record for key, record in records.items() if record.status == "ok"}
+    return geometry_figures(lowest_seeds(successful))
+
+
+def _untimed(started: Results) -> Results:
+    """Keep one of the runs that differ only in their network. They have the same curves, except over seconds."""
+    untimed = Results({short: started[key] for key, short in without_networks(started).items()})
+    return untimed if len(untimed) < len(started) else started
+
+
+@dataclass(frozen=True)
+class _Plotter:
+    """Draws the curves of a sweep's page.
+
+    Args:
+        started: The runs for figures over seconds.
+        untimed: The runs for all other figures.
+        main: The main metric. It chooses the runs to show if not all fit.
+        has_unfinished: Some runs have not finished.
+        has_stopped: Some runs stopped early.
+        has_seconds: The runs have simulated seconds.
+    """
+
+    started: Results
+    untimed: Results
+    main: str
+    has_unfinished: bool
+    has_stopped: bool
+    has_seconds: bool
+
+    @cached_property
+    def look(self) -> Look:
+        """Return the look of the figures that are not over seconds."""
+        return _choose_look(self.untimed, self.main)[0]
+
+    @cached_property
+    def shown(self) -> Sequence[History]:
+        """Return the measurements of the runs that fit into these figures."""
+        return arms_of(self.untimed, **self.look.settings).histories
+
+    def training_figures(self, further: Sequence[str], x: str) -> list[Figure]:
+        """Draw the main metric and the `further` ones: in one figure, or in one each if a setting takes the rows."""
+        # A run by epochs evaluates some metrics only at its end.
+        metrics = [self.main, *filter(self._has_curve, further)]
+        if not self.look.row:
+            return [self._draw("Training curves", metrics, x, is_first=True)]
+        return [self._draw(in_print(name).capitalize(), [name], x, is_first=name == self.main) for name in metrics]
+
+    def cost_figures(self) -> list[Figure]:
+        """Draw the main metric over the bytes and over the seconds, if the runs have any."""
+        figures = []
+        for word, cost in (("bytes", BYTES), ("seconds", SECONDS)):
+            if any(row.get(cost) for row in chain.from_iterable(self.shown)):
+                figures.append(self._draw(f"{in_print(self.main).capitalize()} over {word}", [self.main], cost))
+        return figures
+
+    def _has_curve(self, metric: str) -> bool:
+        return any(sum(metric in row for row in history) > 1 for history in self.shown)
+
+    def _draw(self, title: str, columns: Sequence[str], x: str, is_first: bool = False) -> Figure:
+        runs = self.started if x == SECONDS else self.untimed
+        look, omitted = _choose_look(runs, self.main)
         parts = panels(runs, columns, x, look, runs.networks)
-        series = [curve for part in parts for curve in part.series]
+        series = [*chain.from_iterable(part.series for part in parts)]
         if x == BYTES and end_far_apart(series):
             parts = panels(runs, columns, x, replace(look, log="x" + parts[0].logarithmic))
-        bands = means_caption(*(part.series for part in parts))
-        caption += "A mean ends with its shortest run. " * stopped
-        if any(c.x and {*c.y} == {None} for part in parts if part.logarithmic for c in part.series):
-            caption += "A logarithmic axis cannot show the curves that stay at 0. "
-        hint = "" if found.figures else few_points(parts)
-        hint += "for simulated time, add --network wan" * (x == BYTES and SECONDS not in metrics)
-        return draw_for_page(parts, title, f"{bands} {caption}" + f"{hint.capitalize()}." * bool(hint))
 
-    x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
-    # A run by epochs evaluates some metrics only at its end.
-    curves[1:] = [name for name in curves[1:] if any(sum(name in row for row in h) > 1 for h in shown)]
-    for some in [[name] for name in curves] if layout.row else [curves]:
-        found.figures.append(figure(in_print(some[0]).capitalize() if layout.row else "Training curves", some, x))
-    for word, cost in (("bytes", BYTES), ("seconds", SECONDS)):
-        if any(row.get(cost) for history in shown for row in history):
-            found.costs.append(figure(f"{in_print(curves[0]).capitalize()} over {word}", curves[:1], cost))
-    return found
+        caption = self._caption(parts, omitted)
+        hint = few_points(parts) if is_first else ""
+        if x == BYTES and not self.has_seconds:
+            hint += "for simulated time, add --network wan"
+        if hint:
+            caption += f"{hint.capitalize()}."
+        return draw_for_page(parts, title, caption)
+
+    def _caption(self, parts: Sequence[Panel], omitted: str) -> str:
+        """Explain the bands, and what the panels do not show. `omitted` is the sentence of `_choose_look`."""
+        bands = means_caption(*(part.series for part in parts))
+        caption = f"{bands} {omitted}"
+        if self.has_unfinished:
+            caption += "Unfinished runs are drawn so far, apart from finished ones. "
+        if self.has_stopped:
+            caption += "A mean ends with its shortest run. "
+        logarithmic = chain.from_iterable(part.series for part in parts if part.logarithmic)
+        if any(curve.x and {*curve.y} == {None} for curve in logarithmic):
+            caption += "A logarithmic axis cannot show the curves that stay at 0. "
+        return caption
 
 
 def _exported(title: str, means: PaperTable) -> Table:

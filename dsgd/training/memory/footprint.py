@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from bdb import BdbQuit
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -78,6 +79,29 @@ class Footprint:
         return sum(self.parts.values())
 
 
+@dataclass(frozen=True)
+class _Worker:
+    """The worker whose memory is estimated: one of `workers`, with so many `replicas`. A number has `item` bytes."""
+
+    run: Run
+    data: DataSet
+    network: Network
+    replicas: int
+    workers: int
+    cuda: bool
+    item: int
+
+    @property
+    def ensemble(self) -> int:
+        """Return the bytes of the parameters of all its replicas."""
+        return self.replicas * self.network.layout.d * self.item
+
+    @property
+    def module_size(self) -> int:
+        """Return the bytes of one module, with its frozen weights and buffers."""
+        return self.item * sum(tensor.numel() for tensor in tensors_of(self.network.module).values())
+
+
 def needed(run: Run, replicas: int = 0, layout: Layout | None = None) -> int:
     """Estimate the bytes that a run needs at its peak on the CPU. `footprint_of` has the parts, and the arguments."""
     return footprint_of(run, replicas).total
@@ -104,61 +128,152 @@ def footprint_of(
     Raises:
         ValueError: The model cannot be built for the data.
     """
+    worker = _busiest_worker(run, replicas, workers, device)
+    free = host_memory()
+    room = free if free else math.inf
+    gaps, gaps_of_activations = _gaps_of(worker)
+    depth, most = _outbox_depth(run), min(MOST_FOR_MINIATURE, room / 2)
+    course = course_of(run, worker.network, worker.replicas, worker.workers, most, gaps, worker.cuda, depth)
+    not_tried = [f"{name} (a trial might change its state)" for name in untried(run)]
+    if course.failure:
+        not_tried.append(f"the step ({course.failure})")
+    guessed = [*not_tried, *course.unmeasured]
+
+    passes = None
+    if activations:
+        trial = _passes_of(run, worker.network, worker.module_size, room, _needs_hessian(course), worker.cuda)
+        if isinstance(trial, str):
+            guessed.append(f"activations ({trial})")
+        else:
+            passes = trial
+
+    state = course.state
+    if not state:
+        state = {"replicas": worker.ensemble}
+    state_bytes = sum(state.values())
+    threads, captured = _threads_of(worker, threads), _captured_examples(worker)
+    parts = state | _beside_state(course, state_bytes, passes, threads, gaps_of_activations, captured)
+    _add_untried(parts, worker, len(not_tried))
+    if course.failure:
+        _add_waiting_messages(parts, worker, gaps)
+    if run.keep_best:
+        parts["best replicas"] = worker.ensemble
+    _add_examples_in_use(parts, worker)
+
+    loaded, moved = data_bytes(run, worker.data, worker.cuda)
+    held: float = 0
+    if worker.cuda:
+        parts |= {"data": moved, "other": 0}
+        parts["module"] -= course.given
+    else:
+        parts |= {"data": loaded + moved, "other": PYTHON}
+        held = loaded + course.given
+
+    return Footprint(
+        parts={name: round(size) for name, size in parts.items()},
+        certain=round(state_bytes + worker.ensemble),
+        held=round(held),
+        guessed=tuple(guessed),
+        sent=round(_sent_bytes(worker, course)),
+        checkpoint=round(_checkpoint_bytes(worker, course)),
+    )
+
+
+def _busiest_worker(run: Run, replicas: int, workers: int, device: torch.device | None) -> _Worker:
+    """Return the worker with the most replicas. If `replicas` or `workers` is 0, it follows from the other."""
     import torch
 
-    n = replicas or math.ceil(run.n / (workers or 1))
-    workers = workers or math.ceil(run.n / n)
-    cuda, data = device is not None and device.type == "cuda", run.task.data.load()
-    network, item = _network_of(run, data, cuda), getattr(torch, run.dtype).itemsize
-    ensemble, room = n * network.layout.d * item, host_memory() or math.inf
-    size = item * sum(tensor.numel() for tensor in tensors_of(network.module).values())
-    mapped = size >= WORTH_MAPPING and ensemble >= LEAST_MAPPED
-    gaps, gaps_of_activations = GAPS["gpu" if cuda else "mapped" if mapped else "heap"]
-    gaps_of_activations *= REORDERED if not cuda and any(len(shape) > 2 for shape in network.layout.shapes) else 1
-    depth = _outbox_depth(run)
-    course = course_of(run, network, n, workers, min(MOST_FOR_MINIATURE, room / 2), gaps, cuda, depth)
-    guessed = [f"{name} (a trial might change its state)" for name in untried(run)]
-    guessed += [f"the step ({course.failure})"] if course.failure else []
-    # A GPU mixes by a dense product into new memory, and takes no blocks of rows.
-    more = (GUESSED * len(guessed) + cuda) * ensemble
-    guessed += course.unmeasured
+    if not replicas:
+        replicas = math.ceil(run.n / workers) if workers else run.n
+    if not workers:
+        workers = math.ceil(run.n / replicas)
+    cuda = device is not None and device.type == "cuda"
+    data = run.task.data.load()
+    network = _network_of(run, data, cuda)
+    return _Worker(run, data, network, replicas, workers, cuda, item=getattr(torch, run.dtype).itemsize)
 
-    hessian = any(work.order == 2 for stage in course.stages.values() for work in stage.beside)
-    passes = _passes_of(run, network, size, room, hessian, cuda) if activations else None
-    if isinstance(passes, str):
-        passes, guessed = None, [*guessed, f"activations ({passes})"]
 
-    state = course.state or {"replicas": ensemble}
-    threads = 1 if cuda else threads or min(torch.get_num_threads(), usable_cores())
+def _gaps_of(worker: _Worker) -> tuple[float, float]:
+    """Return the factors on the worker's temporaries and on its activations."""
+    if worker.cuda:
+        return GAPS["gpu"]
+    mapped = worker.module_size >= WORTH_MAPPING and worker.ensemble >= LEAST_MAPPED
+    on_temporaries, on_activations = GAPS["mapped" if mapped else "heap"]
+    if any(len(shape) > 2 for shape in worker.network.layout.shapes):
+        on_activations *= REORDERED
+    return on_temporaries, on_activations
+
+
+def _needs_hessian(course: Course) -> bool:
+    """True if a pass of the run takes second derivatives."""
+    works = chain.from_iterable(stage.beside for stage in course.stages.values())
+    return any(work.order == 2 for work in works)
+
+
+def _threads_of(worker: _Worker, asked: int) -> int:
+    """Return the number of threads that share the worker's replicas."""
+    import torch
+
+    if worker.cuda:
+        return 1
+    if asked:
+        return asked
+    return min(torch.get_num_threads(), usable_cores())
+
+
+def _captured_examples(worker: _Worker) -> int:
+    """Return the most examples of a pass that becomes a CUDA graph; 0 if no pass does."""
+    network = worker.network
     loops = network.way in ("in_turn", "vmapped")  # the second for the passes that it does not fuse
-    graphs = cuda and loops and not (network.random or run.compile) and is_capturable(network.module)
-    captured = min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(data.train.shape))) if graphs else 0
-    parts = state | _beside_state(course, sum(state.values()), passes, threads, gaps_of_activations, captured)
-    parts["gradients and temporaries"] = max(ensemble, parts["gradients and temporaries"]) + more
-    if course.failure and (waiting := waiting_bytes(run, n, network.layout)):  # too large even for the miniature
+    may_capture = worker.cuda and loops and not (network.random or worker.run.compile)
+    if may_capture and is_capturable(network.module):
+        return min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(worker.data.train.shape)))
+    return 0
+
+
+def _add_untried(parts: dict[str, float], worker: _Worker, untried_count: int) -> None:
+    """Add the temporaries that the miniature cannot show: those of untried components, and those of a GPU."""
+    copies = GUESSED * untried_count
+    if worker.cuda:  # a GPU mixes by a dense product into new memory, and takes no blocks of rows
+        copies += 1
+    measured = max(worker.ensemble, parts["gradients and temporaries"])
+    parts["gradients and temporaries"] = measured + copies * worker.ensemble
+
+
+def _add_waiting_messages(parts: dict[str, float], worker: _Worker, gaps: float) -> None:
+    """Make room for the stored messages, which may have been too large even for the miniature."""
+    if waiting := waiting_bytes(worker.run, worker.replicas, worker.network.layout):
         for part, least in (("memories", waiting), ("gradients and temporaries", gaps * waiting)):
             parts[part] = max(parts.get(part, 0), least)
-    parts |= {"best replicas": ensemble} if run.keep_best else {}
-    parts["activations"] += mini_batch_numbers(run, data, n) * item
+
+
+def _add_examples_in_use(parts: dict[str, float], worker: _Worker) -> None:
+    """Add the mini-batches of a step, and the examples that metrics take derivatives on."""
+    run, data = worker.run, worker.data
+    parts["activations"] += mini_batch_numbers(run, data, worker.replicas) * worker.item
     # The examples of a derivative are read at once, and copied to float64.
-    probed = max((one.examples for one in run.metrics if isinstance(one, Explained | StabilityEdge)), default=0)
-    parts["measurements"] += min(probed, len(data.train)) * math.prod(data.train.shape) * 8
-    loaded, moved = data_bytes(run, data, cuda)
-    parts["data"] = moved if cuda else loaded + moved
-    parts["other"] = 0 if cuda else PYTHON
-    if cuda:
-        parts["module"] -= course.given
-    certain, held = sum(state.values()) + ensemble, 0 if cuda else loaded + course.given
+    probes = [metric.examples for metric in run.metrics if isinstance(metric, Explained | StabilityEdge)]
+    probed = min(max(probes, default=0), len(data.train))
+    parts["measurements"] += probed * math.prod(data.train.shape) * 8
+
+
+def _sent_bytes(worker: _Worker, course: Course) -> float:
+    """Return the most bytes that the worker sends in a step."""
+    run = worker.run
+    if not course.sent or not uses_baseline(run):
+        return course.sent
+    if isinstance(run.task.partition, Iid) and worker.data.train.owners is None:
+        return course.sent
     # The miniature's inputs have one number. On shards, the baseline shuffles the real ones between the workers.
-    shuffles = (
-        course.sent and uses_baseline(run) and not (isinstance(run.task.partition, Iid) and data.train.owners is None)
-    )
-    sent = course.sent + (
-        n * int(run.batch_size) * math.prod(data.train.shape) * item * (1 - 1 / workers) if shuffles else 0
-    )
-    checkpoint = course.checkpoint + (run.n * ensemble / n if run.keep_best and course.checkpoint else 0)
-    rounded = {name: round(size) for name, size in parts.items()}
-    return Footprint(rounded, round(certain), round(held), tuple(guessed), round(sent), round(checkpoint))
+    inputs = worker.replicas * int(run.batch_size) * math.prod(worker.data.train.shape) * worker.item
+    return course.sent + inputs * (1 - 1 / worker.workers)
+
+
+def _checkpoint_bytes(worker: _Worker, course: Course) -> float:
+    """Return the size of a checkpoint of the whole run, with the best replicas if the run keeps them."""
+    if worker.run.keep_best and course.checkpoint:
+        return course.checkpoint + worker.run.n * worker.ensemble / worker.replicas
+    return course.checkpoint
 
 
 def waiting_bytes(run: Run, replicas: int, layout: Layout, crude: bool = False) -> int:

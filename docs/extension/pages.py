@@ -36,7 +36,14 @@ MODULES = {
     signatures.STUB: signatures.stub,
 }
 
+
+def example(name: str) -> str:
+    """Return a script of docs/examples as a block of code."""
+    return f"```python\n{(ROOT / 'docs' / 'examples' / name).read_text(encoding='utf-8')}```"
+
+
 MAKERS: dict[str, Callable[..., str]] = {
+    "example": example,
     "overview": methods.overview,
     "facts": methods.facts,
     "parts": methods.parts,

@@ -1,4 +1,4 @@
-"""Compute a run: its step, loop, start and measurements, alone or stacked with similar runs."""
+"""Compute a run, alone or stacked with similar runs. Begin at `simulate_all` in loop.py."""
 
 from dsgd._imports import lazy as _lazy
 

@@ -1,5 +1,7 @@
 """A fair twin: the same run, with an exact average after each update.
 
+The SAM twin, `rotated`, is the fair twin that takes its gradients at the points of `points.py`.
+
 Its state has a row for each replica, which the worker of that replica holds: optimizer, algorithm and gradient method
 remember by replica, as in the run. Between steps every row of the parameters is the twin itself.
 """

@@ -52,6 +52,8 @@ def origin_of(error: BaseException) -> dict[str, Any]:
 
 def sign_error(error: Exception, worker_name: str) -> None:
     """Add the origin and the sentence to an error that leaves a remote worker with its own class and message."""
+    if WORKER_SENTENCE in vars(error):  # stacked runs end with one and the same error
+        return
     vars(error).update(origin_of(error))
     if not isinstance(error, GpuError):  # whose message the driver completes
         vars(error)[WORKER_SENTENCE] = f"{worker_name} failed: {sentence_of(error, remote=True)}"

@@ -3,6 +3,7 @@
 import os
 import signal
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -12,6 +13,7 @@ from dsgd.backends.supervisor import Attempt, Audience, BackendError, PlaceLost,
 from dsgd.backends.worker import Hello, hello
 from dsgd.ensemble.threads import in_thread
 from dsgd.gossip.distributed.transport import store_at
+from dsgd.introspection.user_frames import describe_error
 from dsgd.training.engine.loop import Stopped
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import FAILING, Forked, Keeping, Kept, Seen, patient_terms, undisturbed
@@ -57,6 +59,14 @@ def test_a_task_for_another_version_is_not_computed(small):
     other = Hello(1, "elsewhere", {**hello().versions, "torch": "1.0"})
     with pytest.raises(BackendError, match=r"worker 0 failed: .*torch differ: 1.0 in the driver"):
         in_task([small()], other)
+
+
+def test_the_error_of_stacked_runs_names_its_worker_once(small):
+    with patch("dsgd.training.engine.batched_runs.BatchedRuns.advance", side_effect=ValueError("broken")):
+        recordings, _ = in_task([small(), small(seed=1)])
+    assert [describe_error(recording.outcome) for recording in recordings] == [
+        "worker 0 failed: ValueError: broken"
+    ] * 2
 
 
 @pytest.mark.events

@@ -220,3 +220,16 @@ def test_an_error_that_one_example_causes_names_it_and_its_client(split, days, s
         dsgd.train(model=Weekdays(days, 2), task=clients, topology=nx.path_graph(clients), steps=9, **settings)
     notes = "".join(vars(raised.value).get("__notes__", []))
     assert found in notes if found else "example" not in notes
+
+
+class Pairs(Weekdays):
+    def forward(self, x):
+        return super().forward(x.view(-1, 2).view(-1, 1))
+
+
+def test_the_example_is_found_although_batches_of_odd_size_fail_elsewhere():
+    x, y = torch.ones(42, 1), torch.arange(42) % 2
+    x[35] = 7
+    with pytest.raises(KnobError) as raised:
+        dsgd.train(model=Pairs(7, 2), task=((x, y), (x[:2], y[:2])), n=3, batch_size=2, steps=9, metrics=[])
+    assert "Training example 35 fails there" in "".join(raised.value.__notes__)

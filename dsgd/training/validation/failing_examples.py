@@ -115,8 +115,10 @@ def _first_failing(count: int, failure: Callable[[np.ndarray], object], place: o
     for start in range(0, count, CHUNK):
         chunk = np.arange(start, min(start + CHUNK, count))
         if failure(chunk) == place:
+            # Half a chunk may fail at another line because of its size, and still hold the example.
+            suspects = failing_alone(chunk, lambda indices: failure(indices) is not None)
             # If none fails alone, the cause is the size of the batch.
-            return next(failing_alone(chunk, lambda indices: failure(indices) == place), None)
+            return next((index for index in suspects if failure(np.array([index])) == place), None)
     return None
 
 

@@ -60,6 +60,15 @@ def test_the_last_evaluation_is_no_early_stop(small, monkeypatch):
     assert result.stopped_early == ""
 
 
+def test_a_run_that_another_hook_ends_saves_the_plateau_before_its_last_row(small, monkeypatch):
+    monkeypatch.setattr("dsgd.training.engine.monitor.HOOKS", (*HOOKS, AtRow))
+    run = small(measure_every=5, early_stopping={"monitor": "min:step", "patience": 9})
+    saved = []
+    keeper = SimpleNamespace(every=0, stopping=lambda: False, keep_last=lambda world, params: saved.append(world))
+    LocalBackend("cpu").train(run, keeper=keeper)
+    assert [(world.step, world.plateau) for world in saved] == [(10, (0, 1))]  # resuming evaluates step 10 again
+
+
 def test_advice_on_an_evaluation_comes_between_its_row_and_its_snapshot(small, monkeypatch):
     monkeypatch.setattr("dsgd.training.engine.hooks.advice.initial_loss_warning", lambda row: "advice")
     heard = []

@@ -7,7 +7,7 @@ import math
 import time
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -49,17 +49,14 @@ def spread(
     """
     from ray.exceptions import RayError
 
-    driver = _Driver(cpus, gpus, fleet, Session() if session is None else session)
-    tasks = _Tasks(groups, driver, restarts)
+    tasks = _Tasks(groups, cpus, gpus, restarts, fleet, session or Session())
     try:
-        for index in range(len(groups)):
-            tasks.submit(index)
-        driver.start_listening()
+        tasks.start()
         while tasks.waiting:
             if stopping() and not tasks.any_has_begun():
                 break
-            for reference in driver.wait(tasks.waiting):
-                if reference == driver.mail:
+            for reference in tasks.wait():
+                if reference == tasks.mail:
                     tasks.answer_message()
                     continue
                 index = tasks.waiting.pop(reference)
@@ -68,82 +65,74 @@ def spread(
     except RayError as error:
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
     finally:
-        driver.close(tasks.waiting)
-
-
-class _Driver:
-    """The driver's link to the cluster: it starts tasks with so many `cpus` and `gpus`, and waits for their news."""
-
-    def __init__(self, cpus: float, gpus: float, fleet: Actors | None, session: Session) -> None:
-        self._fleet, self._session = fleet, session
-        self.uses_gpus = gpus > 0
-        self.mailbox = _mailbox()
-        location = fleet.location if fleet else None
-        self._task = task_of(train_in_task, cpus, gpus, label_selector=fleet.needs.labels if fleet else None)
-        device = "cuda" if gpus else "cpu"
-        self._setup = TaskSetup(self.mailbox, device, max(1, int(cpus)), hello(), TorchFlags.current(), location)
-        self.workers = _Workers(session)
-        self.bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
-        self.mail: Any = None  # the reference of the next message
-        self._patient_until = math.inf  # then the user hears that the cluster is busy
-
-    def start_task(self, index: int, group: Group) -> Any:
-        """Start a task for a group, and return its reference."""
-        runs = [*group.runs]
-        expected = [self._session.data_checks.expected(run, remote=True) for run in runs]
-        # The plug-ins come first: the runs use their classes.
-        return self._task.remote(pack((carried(), runs, expected), self._setup.location), index, self._setup)
-
-    def start_listening(self) -> None:
-        """Ask for the first message, and start the clock for the first task."""
-        self.mail = self.mailbox.receive.remote()
-        if self._fleet:
-            self._patient_until = time.monotonic() + self._fleet.needs.wait
-
-    def wait(self, tasks: Iterable[Any]) -> list[Any]:
-        """Return the reference of the mail or of an ended task. After a second without either, check the cluster."""
-        import ray
-
-        # The mailbox comes first, so that a lost task's last message is not read after its failure.
-        ready: list[Any] = ray.wait([self.mail, *tasks], timeout=1)[0]
-        if ready:
-            return ready
-        if self._fleet:
-            self._fleet.wait_for_nodes()
-            is_overdue = not self.workers.have_started and time.monotonic() > self._patient_until
-            if is_overdue and not self._fleet.room():
-                self._fleet.tell("the cluster is busy, so the runs are queued until there is room")
-                self._patient_until = math.inf
-        if self.bad_gpus.blocking:
-            self.bad_gpus.check_any_left()
-        return []
-
-    def close(self, tasks: Iterable[Any]) -> None:
-        """End these tasks, those that keep bad GPUs, and the mailbox."""
-        import ray
-
-        for reference in (*tasks, *self.bad_gpus.blocking):
-            ray.cancel(reference)
-        ray.kill(self.mailbox)
-        self._session.echo.finish()
+        tasks.close()
 
 
 class _Tasks:
     """The task of each unfinished group: answers its messages, and replaces it after a loss or a GPU error."""
 
-    def __init__(self, groups: Sequence[Group], driver: _Driver, restarts: int) -> None:
-        self._groups, self._driver, self._restarts = groups, driver, restarts
-        self._workers, self._bad_gpus = driver.workers, driver.bad_gpus
+    def __init__(
+        self, groups: Sequence[Group], cpus: float, gpus: float, restarts: int, fleet: Actors | None, session: Session
+    ) -> None:
+        self._groups, self._restarts = groups, restarts
+        self._fleet, self._session = fleet, session
+        self._mailbox = _mailbox()
+        location = fleet.location if fleet else None
+        self._task = task_of(train_in_task, cpus, gpus, label_selector=fleet.needs.labels if fleet else None)
+        device = "cuda" if gpus else "cpu"
+        self._setup = TaskSetup(self._mailbox, device, max(1, int(cpus)), hello(), TorchFlags.current(), location)
+        self._workers = _Workers(session)
         self._losses = Counter[tuple[int, int]]()  # by group and the step of its newest checkpoint
-        self._attempts = [Restartable(group, movable=driver.uses_gpus) for group in groups]
+        self._attempts = [Restartable(group, movable=gpus > 0) for group in groups]
         self._receivers = [Receiver(attempt) for attempt in self._attempts]
+        self._bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
         self._begun: set[int] = set()
+        self._patient_until = math.inf  # then the user hears that the cluster is busy
         self.waiting: dict[Any, int] = {}  # the group of each task
+        self.mail: Any = None  # the reference of the next message
 
-    def submit(self, index: int) -> None:
-        """Start a new task for a group."""
+    def start(self) -> None:
+        """Start a task for each group, and ask for the first message."""
+        for index in range(len(self._groups)):
+            self._submit(index)
+        self.mail = self._mailbox.receive.remote()
+        if self._fleet:
+            self._patient_until = time.monotonic() + self._fleet.needs.wait
+
+    def _submit(self, index: int) -> None:
         self._begun.discard(index)
-        self.waiting[self._driver.start_task(index, self._groups[index])] = index
+        runs = [*self._groups[index].runs]
+        expected = [self._session.data_checks.expected(run, remote=True) for run in runs]
+        # The plug-ins come first: the runs use their classes.
+        packed = pack((carried(), runs, expected), self._setup.location)
+        self.waiting[self._task.remote(packed, index, self._setup)] = index
+
+    def wait(self) -> list[Any]:
+        """Return the reference of the mail or of an ended task. After a second without either, check the cluster."""
+        import ray
+
+        # The mailbox comes first, so that a lost task's last message is not read after its failure.
+        ready: list[Any] = ray.wait([self.mail, *self.waiting], timeout=1)[0]
+        if ready:
+            return ready
+        if self._fleet:
+            self._fleet.wait_for_nodes()
+            is_overdue = not self._workers.have_started and time.monotonic() > self._patient_until
+            if is_overdue and not self._fleet.room():
+                self._fleet.tell("the cluster is busy, so the runs are queued until there is room")
+                self._patient_until = math.inf
+        if self._bad_gpus.blocking:
+            self._bad_gpus.check_any_left()
+        return []
+
+    def close(self) -> None:
+        """End the remaining tasks, those that keep bad GPUs, and the mailbox."""
+        import ray
+
+        for reference in (*self.waiting, *self._bad_gpus.blocking):
+            ray.cancel(reference)
+        ray.kill(self._mailbox)
+        self._session.echo.finish()
 
     def any_has_begun(self) -> bool:
         """Return True if a task that has not ended has begun to train."""
@@ -154,29 +143,28 @@ class _Tasks:
         import ray
         from ray.exceptions import RayError
 
-        mailbox = self._driver.mailbox
-        ticket, index, (kind, message, output) = ray.get(self._driver.mail)
-        self._driver.mail = mailbox.receive.remote()
+        ticket, index, (kind, message, output) = ray.get(self.mail)
+        self.mail = self._mailbox.receive.remote()
         self._workers.show(index, output)
         if kind == "whereabouts":  # the mailbox imports no class of dsgd
-            mailbox.reply.remote(ticket, self._workers.admit(index, Whereabouts(**message)))
+            self._mailbox.reply.remote(ticket, self._workers.admit(index, Whereabouts(**message)))
         elif kind == "gpu":
             self._greet(ticket, index, Arrival(**message))
         else:
             self._begun.add(index)
             with suppress(RayError):  # the message is lost with its worker
                 reply = self._receivers[index].answer(message if isinstance(message, bytes) else ray.get(message))
-                mailbox.reply.remote(ticket, reply)
+                self._mailbox.reply.remote(ticket, reply)
 
     def _greet(self, ticket: int, index: int, arrival: Arrival) -> None:
         """Let a task train on the GPU at which it has arrived; if that GPU is bad, start another task."""
         references = [reference for reference, group_index in self.waiting.items() if group_index == index]
         for reference in references:
             if self._bad_gpus.admit(index, reference, arrival):
-                self._driver.mailbox.reply.remote(ticket, b"")
+                self._mailbox.reply.remote(ticket, b"")
             else:
                 del self.waiting[reference]
-                self.submit(index)
+                self._submit(index)
 
     def settle(self, index: int, reference: Any) -> bool:
         """Read how a group's task has ended. Return True if the group is finished, and False if it has a new task."""
@@ -215,7 +203,7 @@ class _Tasks:
         self._losses[since] += 1
         if self._losses[since] > self._restarts or self._attempts[index].failure:
             return False
-        self.submit(index)
+        self._submit(index)
         return True
 
     def _restart_after_gpu_error(self, index: int, error: Exception) -> bool:
@@ -226,7 +214,7 @@ class _Tasks:
         if not attempt.take_restart(self._receivers[index].saved_step):
             return False
         attempt.restart(error)
-        self.submit(index)
+        self._submit(index)
         return True
 
 

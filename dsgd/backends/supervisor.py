@@ -146,7 +146,6 @@ def supervise(
     supervisor.end_unsuitable_workers()
     while True:
         workers = supervisor.take_workers()
-        supervisor.note_start(len(workers))
         reusable = False
         try:
             result = supervisor.train_on(workers)
@@ -165,10 +164,8 @@ def supervise(
         except (PlaceLost, WorkerGpuError) as lost:
             session.echo.poll()  # its last words come before the verdict
             audience.stop_if_wished(str(lost))
-            supervisor.renew_restarts()
-            if isinstance(lost, GpuError) and not supervisor.admit_gpu_error(lost):
+            if not supervisor.restart_after(lost):
                 raise
-            supervisor.use_restart(lost)
         finally:
             if not reusable:
                 session.end_workers()
@@ -207,20 +204,18 @@ class _Supervisor:
                 session.workers = self.fleet.places(count, least)
             except Stopped:  # while it waits for nodes
                 raise Stopped(self.audience.kept_step) from None
-        return session.workers[:count]
-
-    def note_start(self, running: int) -> None:
-        """Report an attempt that has too few workers, and start the clock at the first attempt."""
-        if running < self.terms.count:
-            sentence = f"the run continues on {running} of {self.terms.count} workers"
+        workers = session.workers[:count]
+        if len(workers) < count:
+            sentence = f"the run continues on {len(workers)} of {count} workers"
             if self.audience.keeper is not None:
                 sentence += ", and takes more at a checkpoint once there is room"
             self.audience.scaling(sentence)
-        if not self.began:
-            self.began = time.perf_counter()
+        return workers
 
     def train_on(self, workers: Sequence[Place]) -> Result:
         """Make one attempt. The seconds of its result include the earlier attempts."""
+        if not self.began:
+            self.began = time.perf_counter()
         if self.session.nccl_works is False:
             self.terms = replace(self.terms, carrier="gloo")
         result = Attempt(workers, self.terms, self.run, self.audience, self.session).result(self._can_grow)
@@ -251,12 +246,25 @@ class _Supervisor:
         self.audience.without_nccl(str(failure))
         self.session.nccl_works = False
 
-    def renew_restarts(self) -> None:
-        """Allow all restarts again if a checkpoint has been saved since the last loss."""
+    def restart_after(self, lost: Exception) -> bool:
+        """Report a loss, and count its restart. Return False if it is a GPU's error that ends the run.
+
+        Raises:
+            BackendError: No restart is left. A checkpoint since the last loss allows all of them again.
+        """
         if self.audience.kept_step > self.last_loss:
             self.restarts_left = self.terms.restarts
+        if isinstance(lost, GpuError) and not self._admit_gpu_error(lost):
+            return False
+        self.restarted = True
+        self.last_loss = self.audience.kept_step
+        self.audience.lost(str(lost), self.restarts_left)
+        if not self.restarts_left:
+            raise _giving_up(lost, self.terms, self.run) from None
+        self.restarts_left -= 1
+        return True
 
-    def admit_gpu_error(self, error: GpuError) -> bool:
+    def _admit_gpu_error(self, error: GpuError) -> bool:
         """Note an error of a GPU. Return True if it counts as a lost worker, and False if it ends the run."""
         if isinstance(error, BrokenGpu) and declared(FleetTraits, self.fleet).avoid(error.host):
             return True
@@ -266,15 +274,6 @@ class _Supervisor:
             return False
         self.last_gpu_error = self.audience.kept_step
         return True
-
-    def use_restart(self, lost: Exception) -> None:
-        """Report a loss, and count the restart. Raise BackendError if none is left."""
-        self.restarted = True
-        self.last_loss = self.audience.kept_step
-        self.audience.lost(str(lost), self.restarts_left)
-        if not self.restarts_left:
-            raise _giving_up(lost, self.terms, self.run) from None
-        self.restarts_left -= 1
 
 
 def _giving_up(lost: Exception, terms: Terms, run: Run) -> BackendError:
@@ -674,6 +673,5 @@ def _raise_failure(
 def failure_of(error: Exception, remote: bool) -> BackendError:
     """Return the error that a worker sends to the supervisor when a call of one of its methods has failed."""
     failure = BackendError(sentence_of(error, remote))
-    vars(failure).update(origin_of(error))
-    del vars(failure)[TRACE]  # only an error in training shows the user's frames
+    vars(failure).update(origin_of(error) | {TRACE: None})  # only an error in training shows the user's frames
     return failure

@@ -5,8 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import math
-from dataclasses import dataclass, replace
-from functools import cached_property
+from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -40,7 +39,6 @@ if TYPE_CHECKING:
     from dsgd.reports.figures import Figure
     from dsgd.reports.paper import Panel
     from dsgd.reports.paper_table import PaperTable
-    from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.loading import Reading
 
 MOST_PANELS = 12  # of one metric
@@ -91,14 +89,7 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     curves = [name for name in metrics if name not in (BYTES, SECONDS)][:3]
     if not curves or all(map(diverged, started.values())):
         return page
-    plotter = _Plotter(
-        started,
-        untimed=_untimed(started),
-        main=curves[0],
-        has_unfinished=len(started) > len(finished),
-        has_stopped=bool(reading.used(["stopped early"])),
-        has_seconds=SECONDS in metrics,
-    )
+    plotter = _Plotter(reading, finished, started, metrics, curves[0])
     x = axis_of(reading.records[path].config for path, _ in started._recorded.values())
     page.figures = plotter.training_figures(curves[1:], x)
     page.costs = plotter.cost_figures()
@@ -129,47 +120,28 @@ def _geometry(reading: Reading, finished: Results) -> list[Figure]:
     return geometry_figures(lowest_seeds(successful))
 
 
-def _untimed(started: Results) -> Results:
-    """Keep one of the runs that differ only in their network. They have the same curves, except over seconds."""
-    untimed = Results({short: started[key] for key, short in without_networks(started).items()})
-    return untimed if len(untimed) < len(started) else started
-
-
-@dataclass(frozen=True)
 class _Plotter:
-    """Draws the curves of a sweep's page.
+    """Draws the curves of the `started` runs. The `main` metric chooses the runs to show if not all fit."""
 
-    Args:
-        started: The runs for figures over seconds.
-        untimed: The runs for all other figures.
-        main: The main metric. It chooses the runs to show if not all fit.
-        has_unfinished: Some runs have not finished.
-        has_stopped: Some runs stopped early.
-        has_seconds: The runs have simulated seconds.
-    """
-
-    started: Results
-    untimed: Results
-    main: str
-    has_unfinished: bool
-    has_stopped: bool
-    has_seconds: bool
-
-    @cached_property
-    def look(self) -> Look:
-        """Return the look of the figures that are not over seconds."""
-        return _choose_look(self.untimed, self.main)[0]
-
-    @cached_property
-    def shown(self) -> Sequence[History]:
-        """Return the measurements of the runs that fit into these figures."""
-        return arms_of(self.untimed, **self.look.settings).histories
+    def __init__(
+        self, reading: Reading, finished: Results, started: Results, metrics: Sequence[str], main: str
+    ) -> None:
+        self.started = started
+        self.main = main
+        self.has_unfinished = len(started) > len(finished)
+        self.has_stopped = bool(reading.used(["stopped early"]))
+        self.has_seconds = SECONDS in metrics
+        # Runs that differ only in their network have the same curves, except over seconds.
+        untimed = Results({short: started[key] for key, short in without_networks(started).items()})
+        self.untimed = untimed if len(untimed) < len(started) else started
+        self.untimed_look = _choose_look(self.untimed, main)[0]
+        self.shown = arms_of(self.untimed, **self.untimed_look.settings).histories
 
     def training_figures(self, further: Sequence[str], x: str) -> list[Figure]:
         """Draw the main metric and the `further` ones: in one figure, or in one each if a setting takes the rows."""
         # A run by epochs evaluates some metrics only at its end.
         metrics = [self.main, *filter(self._has_curve, further)]
-        if not self.look.row:
+        if not self.untimed_look.row:
             return [self._draw("Training curves", metrics, x, is_first=True)]
         return [self._draw(in_print(name).capitalize(), [name], x, is_first=name == self.main) for name in metrics]
 

@@ -74,9 +74,7 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
     if not keys:
         return []
     recorded = _recorded_settings(keys)
-    preferred = {*chain.from_iterable(run.request.named for run in runs)}
-    columns, names = _swept(keys, runs, recorded.columns, preferred)
-    keys, swept = _without_ambiguous_names(keys, _Swept(columns, names, preferred))
+    keys, swept = _without_ambiguous_names(keys, _swept(keys, runs, recorded.columns))
     is_readable = not recorded.has_objects and recorded.columns == recorded.released
     if is_readable and not swept.names:
         return [*keys]
@@ -178,10 +176,9 @@ def _ambiguous(names: Sequence[Any], recorded: Sequence[Any]) -> set[Any]:
     return differing & {*names} & {*recorded} - {None}
 
 
-def _swept(
-    keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns, preferred: set[str]
-) -> tuple[Columns, list[str]]:
-    """Return the settings that calls have swept, and those of them that say more than the recorded settings."""
+def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns) -> _Swept:
+    """Return the settings that calls have swept."""
+    preferred = {*chain.from_iterable(run.request.named for run in runs)}
     arms = [repr([pair for pair in key.settings if not pair[0].endswith(SEED)]) for key in keys]
     calls = _calls(runs)
     objects = {path.partition(".")[0] for _, path in keys[0].paths if is_opaque(path)}
@@ -203,7 +200,7 @@ def _swept(
         if _decide([arms], values):  # otherwise it stands for the seed, over which tables average
             swept[name] = values
             names.append(name)
-    return swept, names
+    return _Swept(swept, names, preferred)
 
 
 def _calls(runs: Sequence[StoredRun]) -> list[int]:

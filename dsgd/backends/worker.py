@@ -42,9 +42,9 @@ from dsgd.metrics import Values
 from dsgd.storage.host import _device_name
 from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
 from dsgd.storage.shared import MARKER, Storage, StorageError
-from dsgd.training.engine.checkpoint_schedule import state_bytes
+from dsgd.training.engine.checkpoint_schedule import STEPS_BETWEEN_ASKING, state_bytes
 from dsgd.training.engine.gathering import share_of
-from dsgd.training.engine.loop import STEPS_BETWEEN_ASKING, KeeperTraits, Result, Stopped, simulate
+from dsgd.training.engine.loop import KeeperTraits, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
 from dsgd.training.engine.twins.together import by_replica
 from dsgd.training.memory import Room, given_memory

@@ -22,8 +22,9 @@ from posixpath import normpath
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.errors import InputError
+from dsgd.introspection.user_frames import describe_error
 from dsgd.storage.files import json_in, write_atomically
-from dsgd.storage.run_folder import describe_error, to_json
+from dsgd.storage.run_folder import to_json
 from dsgd.storage.safe_yaml import flat
 
 if TYPE_CHECKING:

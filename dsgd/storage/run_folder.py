@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import WORKER_TRACEBACK, Diverged, InputError, OtherFormat
-from dsgd.introspection.user_frames import describe_error as describe_error
+from dsgd.introspection.user_frames import describe_error
 from dsgd.quantities import REPLICA_ACCURACIES
 from dsgd.storage.files import append_line, flush_file, json_in, json_of, rows_of, write_atomically
 

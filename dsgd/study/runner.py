@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
+from dsgd.introspection.user_frames import describe_error
 from dsgd.recording.display.console import say
 from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
@@ -369,9 +370,7 @@ def _making(study: Study, what: str) -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, ArithmeticError, LookupError) as error:
-        raise StudyError(
-            f"the {what} of {study_name(study)} cannot be made: {run_folder.describe_error(error)}"
-        ) from error
+        raise StudyError(f"the {what} of {study_name(study)} cannot be made: {describe_error(error)}") from error
 
 
 def _cost(folders: set[Path]) -> dict[str, Any]:

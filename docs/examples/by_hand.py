@@ -29,7 +29,7 @@ def gradients(model, points, batches):
 
 
 def ring(n):
-    """Return the mixing matrix W (n, n) that averages each node with its two neighbours."""
+    """Return the mixing matrix W (n, n) that averages each of n > 2 nodes with its two neighbours."""
     identity = torch.eye(n, dtype=torch.float64)
     return (identity + identity.roll(1, 0) + identity.roll(-1, 0)) / 3
 

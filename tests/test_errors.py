@@ -26,7 +26,7 @@ ALLOWED = {
     "dsgd/training/validation/weightless.py": "torch's words",
     "dsgd/training/settings/guessed_calls.py": "Python's words",
     "dsgd/training/settings/problems.py": "the words of a user's component",
-    "dsgd/errors.py": "a file's name",
+    "dsgd/introspection/user_frames.py": "a file's name",
     "dsgd/storage/files.py": "a file's name",
 }
 

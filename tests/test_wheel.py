@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -100,8 +101,9 @@ def test_the_wheel_holds_our_two_packages_and_the_licence(wheel):
     assert {"dsgd/_experiments/equivalence.py", "dsgd/_benchmarks/suite.py"} < {*names}
     templates = {path.relative_to(ROOT).as_posix() for path in (ROOT / "dsgd" / "reports" / "templates").iterdir()}
     assert templates < {*names}
-    # The package dsgd.cli.results is code; no other folder may have that name.
-    inner = {part for name in names for part in name.replace("dsgd/cli/results/", "dsgd/cli/").split("/")[1:-1]}
+    # Two packages named results are code; no other folder may have that name.
+    paths = [re.sub(r"^(dsgd/cli|dsgd/training/engine)/results/", r"\1/", name) for name in names]
+    inner = {part for path in paths for part in path.split("/")[1:-1]}
     assert not inner & {"tests", "docs", "results", "pilots", "runs", "__pycache__", "requirements"}
 
 

@@ -87,7 +87,7 @@ class _Tasks:
         self._receivers = [Receiver(attempt) for attempt in self._attempts]
         self._bad_gpus = BadGpus(partial(_capacity, fleet, cpus, gpus))
         self._begun: set[int] = set()
-        self._patient_until = math.inf  # then the user hears that the cluster is busy
+        self._patient_until = math.inf  # the time after which a busy cluster is reported
         self.waiting: dict[Any, int] = {}  # the group of each task
         self.mail: Any = None  # the reference of the next message
 

@@ -74,7 +74,9 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
     if not keys:
         return []
     recorded = _recorded_settings(keys)
-    keys, swept = _without_ambiguous_names(keys, _swept(keys, runs, recorded.columns))
+    preferred = {*chain.from_iterable(run.request.named for run in runs)}
+    swept = _swept(keys, runs, recorded.columns, preferred)
+    keys, swept = _without_ambiguous_names(keys, swept)
     is_readable = not recorded.has_objects and recorded.columns == recorded.released
     if is_readable and not swept.names:
         return [*keys]
@@ -176,9 +178,8 @@ def _ambiguous(names: Sequence[Any], recorded: Sequence[Any]) -> set[Any]:
     return differing & {*names} & {*recorded} - {None}
 
 
-def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns) -> _Swept:
+def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns, preferred: set[str]) -> _Swept:
     """Return the settings that calls have swept."""
-    preferred = {*chain.from_iterable(run.request.named for run in runs)}
     arms = [repr([pair for pair in key.settings if not pair[0].endswith(SEED)]) for key in keys]
     calls = _calls(runs)
     objects = {path.partition(".")[0] for _, path in keys[0].paths if is_opaque(path)}

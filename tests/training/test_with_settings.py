@@ -12,7 +12,7 @@ from torch import nn, optim
 
 import dsgd
 from dsgd import Run, Task
-from dsgd.data import Digits, Dirichlet
+from dsgd.data import Digits, Dirichlet, LabelNoise, Regression, Validated
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.recipe.learning_rates import Cosine, Warmup
 from dsgd.training.recipe.optimizers import Sgd
@@ -24,6 +24,7 @@ pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 G, W = nx.path_graph(12), np.full((3, 3), 1 / 3)
 STEP = partial(optim.lr_scheduler.StepLR, step_size=500)
 LAZY = {"graph": "ring", "n": 9, "weights": "lazy"}
+NOISY = LabelNoise(Digits(64), 0.2)
 SKEWED = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 5.0}}
 PERIODIC = {"name": "periodic", "every": 3}
 ARRAYS = ((np.eye(4, dtype="float32").repeat(16, 0), np.arange(64) % 2),) * 2
@@ -121,6 +122,15 @@ KEPT = [
     ({"task": SKEWED}, {"task": Task()}, {"task": "digits"}),
     ({"task": ARRAYS}, {"task.partition": "shards"}, {"task": Task(ARRAYS, "shards")}),
     ({"task": Digits(64)}, {"task": "label_noise"}, {"task": {"name": "label_noise", "source": Digits(64)}}),
+    ({"task": NOISY}, {"task": {"name": "validated", "size": 9}}, {"task": Validated(NOISY, 9)}),
+    ({"task": NOISY}, {"task": {"name": "label_noise", "draw": 1}}, {"task": LabelNoise(Digits(64), 0.2, 1)}),
+    ({"task": Validated(NOISY, 9)}, {"task": "regression"}, {"task": Regression(Validated(NOISY, 9))}),
+    (
+        {"task": Validated(NOISY, 9)},
+        {"task": {"name": "label_noise", "draw": 1}},
+        {"task": Validated(LabelNoise(Digits(64), 0.2, 1), 9)},
+    ),
+    ({"task": NOISY}, {"task": {"name": "regression", "source": "digits"}}, {"task": Regression(Digits(64))}),
     ({"learning_rate": "cosine"}, {"learning_rate": 0.3}, {"lr": 0.3}),
     ({"learning_rate": Warmup(STEP, 5), "lr": 0.5}, {"lr": 0.2}, {"lr": 0.2}),
     ({"learning_rate": STEP, "lr": 0.5}, {"learning_rate": "cosine"}, {"learning_rate": "cosine"}),

@@ -165,11 +165,30 @@ def _change_data(old: Any, changes: dict[str, Any]) -> Any:
     # Data that are made of others, as by label noise, are made of the run's.
     is_derived = isinstance(name, str) and name in TASKS and "source" in signature(TASKS[name]).parameters
     if is_derived and not isinstance(old, str):
-        source = source_of(old)
-        source = source if hasattr(source, "load") else old
-        changes = changes | {"source": change_part(source, changes.get("source", {}), "task.source")}
+        changes = _derived_changes(old, changes)
     data = change_part(old, changes, "task")
     return {"name": data} if isinstance(data, str) else data
+
+
+def _derived_changes(old: Any, changes: dict[str, Any]) -> dict[str, Any]:
+    """Return the changes that wrap the run's data in a derived task, or that reach the one of its kind inside them."""
+    layers = [old]
+    while hasattr(source_of(layers[-1]), "load"):
+        layers.append(source_of(layers[-1]))
+    names = [*map(name_of, layers)]
+
+    source = changes.get("source", {})
+    source_name = as_mapping(source).get("name")
+    if source_name is None and changes["name"] in names:
+        for _ in range(names.index(changes["name"])):
+            changes = {"source": changes}
+        return changes
+    if changes["name"] == names[0] and len(layers) > 1:
+        layers, names = layers[1:], names[1:]
+    # A source that is named keeps the parameters that it has in the run.
+    is_layer = isinstance(source_name, str) and source_name in names
+    kept = layers[names.index(source_name)] if is_layer else layers[0]
+    return changes | {"source": change_part(kept, source, "task.source")}
 
 
 def rate_and_warmup(schedule: Any) -> dict[str, Any]:

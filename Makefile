@@ -196,7 +196,7 @@ real-packages: $(VENV)/installed-dev
 	$(REAL)/bin/python -m pip install --quiet --no-compile --constraint constraints.txt transformers peft loralib datasets pillow accelerate lightning "ray[train]"
 	PYTHONPATH=$(CURDIR) OMP_NUM_THREADS=1 $(REAL)/bin/python -m pytest -rs -m thorough tests/models/test_real_packages.py tests/models/test_pretrained_resume.py \
 		tests/models/test_hugging_face_loss.py tests/docs/test_pretrained_page.py tests/docs/test_notebook.py tests/data/test_hugging_face_task.py \
-		tests/sweeps/test_names.py
+		tests/data/test_every_reader.py tests/sweeps/test_names.py
 	PYTHONPATH=$(CURDIR) $(REAL)/bin/python -m pytest -rs -m thorough tests/parallel $(WITH_TRAINERS)
 
 # The Compose and KubeRay files, and a lab's project, in namespaces (needs root); Ray's jobs, uv and the schemas go into such an environment.

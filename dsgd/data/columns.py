@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -25,12 +25,16 @@ class Columns(Mapping[str, Array]):
         originals: For "x" and "y", if they were rounded to float32: the name, the original, and each example's row in
             it. They are no columns, but follow the examples into every subset as columns do.
         owner_names: The name of each owner of the examples, if they have names. They follow the examples too.
+        user_rows: The row of each example in the user's data, if dsgd has selected or reordered them; else None.
+        user_size: With `user_rows`, the number of rows in the user's data.
     """
 
     source: Mapping[str, Array] = field(default_factory=dict)
     rows: Array = field(default_factory=lambda: np.zeros(0, np.int64))
     originals: tuple[tuple[str, Original, Array], ...] = field(default=(), repr=False)
     owner_names: tuple[str, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})
+    user_rows: Array | None = field(default=None, repr=False, metadata={"dsgd_digest": False})
+    user_size: int = field(default=0, repr=False, metadata={"dsgd_digest": False})
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__
@@ -47,10 +51,13 @@ class Columns(Mapping[str, Array]):
     def subset(self, chosen: slice | Array, examples: int) -> Columns:
         """Return the columns of some of the `examples`; none if these are no longer the examples of the columns."""
         originals = tuple((name, one, rows[chosen]) for name, one, rows in self.originals if len(rows) == examples)
+        user_rows = None
+        if self.user_rows is not None and len(self.user_rows) == examples:
+            user_rows = self.user_rows[chosen]
         if len(self.rows) == examples:
-            return Columns(self.source, self.rows[chosen], originals, self.owner_names)
-        if originals or self.owner_names:
-            return Columns(originals=originals, owner_names=self.owner_names)
+            return replace(self, rows=self.rows[chosen], originals=originals, user_rows=user_rows)
+        if originals or self.owner_names or user_rows is not None:
+            return replace(self, source={}, rows=NO_COLUMNS.rows, originals=originals, user_rows=user_rows)
         return NO_COLUMNS
 
 

@@ -119,6 +119,10 @@ class Examples:
         added = name, Original(getattr(self, name), load), np.arange(len(self))
         return replace(self, columns=replace(self.columns, originals=(*others, added)))
 
+    def with_user_rows(self, rows: Labels, size: int) -> Examples:
+        """Return the examples with their `rows` among the `size` rows of the user's data. Subsets keep them."""
+        return replace(self, columns=replace(self.columns, user_rows=rows, user_size=size))
+
     def in_float64(self) -> Examples:
         """Return the examples for a run in float64: inputs and labels that came in float64 are not rounded."""
         unread = declared(InputTraits, self.x).unrounded
@@ -185,6 +189,10 @@ class DataSet:
 
     def __getstate__(self) -> dict[str, object]:
         return {name: value for name, value in vars(self).items() if name != "_loads"}
+
+    def with_notes(self, *notes: str) -> DataSet:
+        """Return the data set with further notes on what its reader did."""
+        return replace(self, description=replace(self.description, notes=(*self.description.notes, *notes)))
 
     @property
     def targets(self) -> Targets:

@@ -290,7 +290,7 @@ class ByColumn:
 class IndexLists:
     """Custom shards: each replica's training examples by their indices, from 0 on. Shards may overlap.
 
-    In a table the numbers are those of the file's rows, from 0 below the names.
+    The numbers are rows of your data, before any split that dsgd makes. A table's rows begin below the names.
 
     - `file`: a JSON file with a list of lists, or with a list for each client's name
     """
@@ -327,12 +327,12 @@ class IndexLists:
 
 @dataclass(frozen=True, eq=False)
 class ListedRows:
-    """Index lists whose numbers mean the rows of a file, of which the training examples are some, in another order.
+    """Index lists whose numbers mean rows of the user's data, of which the training examples are some, in any order.
 
     Args:
         lists: The lists.
         rows: The row of each training example, (N,).
-        in_file: The number of rows in the file.
+        in_file: The number of rows in the data.
     """
 
     lists: IndexLists
@@ -347,7 +347,7 @@ class ListedRows:
         rows = np.concatenate(listed)
         if (lost := np.count_nonzero(example[rows] < 0)) and rows.max() < len(self.rows):
             warnings.warn(
-                f"{self.lists.file}: got numbers that may count the training examples; they mean the table's rows, and "
+                f"{self.lists.file}: got numbers that may count the training examples; they mean the data's rows, and "
                 f"{lost} of those listed are left out, since they are tested on or dropped",
                 stacklevel=2,
             )

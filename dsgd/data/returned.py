@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from inspect import signature
 from numbers import Integral
 from operator import itemgetter
 from typing import Any
 
+import numpy as np
+
 from dsgd.data.adapters.client_splits import PerClient
 from dsgd.data.adapters.custom import Own, from_torch, per_replica
 from dsgd.data.clients import by_client
 from dsgd.data.conversion.items import items_of
 from dsgd.data.conversion.loaders import is_loader
+from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
+from dsgd.data.conversion.validation_split import VALIDATION
 from dsgd.data.derived.inner_splits import load_traced
 from dsgd.data.derived.validation import ValidatedOn
 from dsgd.data.examples import DataSet, DataSource
@@ -24,7 +28,6 @@ from dsgd.errors import InputError, bad_value
 EXPECTED = (
     "expected (train, test), (train, validation, test) or train alone, each a Dataset, a DataLoader or tensors (x, y)"
 )
-VALIDATION = ("validation", "val", "valid", "dev", "eval")
 OPTIONS = [*signature(from_torch).parameters][2:]
 MOST_VALUES = 10  # a longer tuple holds examples, not splits
 
@@ -214,16 +217,20 @@ def _validated(train: Any, validation: Any, test: Any, options: Mapping[str, Any
 def _with_held_out(whole: Any, options: Mapping[str, Any]) -> Own:
     import torch
 
+    origin = Origin()
     if not options.get("lazy"):
-        whole = [*items_of(_examples(whole), "train", options.get("limit"))]
+        whole = [*items_of(_examples(whole), "train", options.get("limit"), origin)]
     elif is_loader(whole):
         raise bad_value("reader.lazy", True, "a Dataset, or loaders for train and test")
     examples = _examples(whole)
+    if options.get("lazy"):
+        origin = Origin(np.arange(len(examples)), len(examples))
     if len(examples) < 5:
         raise InputError(f"got {len(examples)} examples, too few to hold out a fifth; {EXPECTED}")
     train, test = torch.utils.data.random_split(examples, [0.8, 0.2], torch.Generator().manual_seed(0))
-    source = from_torch(train, test, **options)
-    return _with_rows(source, train.indices, "tested on a random fifth")
+    with naming_rows(lambda: from_torch(examples, examples, **options)):
+        source = from_torch(train, test, **options)
+    return _with_rows(source, Origin(origin.rows[train.indices], origin.size), "tested on a random fifth")
 
 
 def _grouped(train: Any, test: Any, groups: Mapping[Any, list[int]], options: Mapping[str, Any]) -> Own:
@@ -232,15 +239,14 @@ def _grouped(train: Any, test: Any, groups: Mapping[Any, list[int]], options: Ma
     examples = _examples(train.dataset if is_loader(train) else train)
     if (last := max(map(max, groups.values()))) >= len(examples):
         raise InputError(f"got the index {last} in a client's list; expected indices below {len(examples)}")
-    source = _read({client: Subset(examples, group) for client, group in groups.items()}, test, options)
-    return _with_rows(source, [index for group in groups.values() for index in group[: options.get("limit")]])
+    with naming_rows(lambda: _read(examples, test, options)):
+        source = _read({client: Subset(examples, group) for client, group in groups.items()}, test, options)
+    return _with_rows(source, Origin(np.concatenate([*groups.values()]), len(examples)))
 
 
-def _with_rows(source: Own, rows: Sequence[int], *notes: str) -> Own:
+def _with_rows(source: Own, origin: Origin, *notes: str) -> Own:
     """Return the data with the user's index of each training example."""
-    description = source.data.description
-    description = replace(description, notes=(*description.notes, *notes), rows=tuple(rows))
-    return replace(source, data=replace(source.data, description=description))
+    return replace(source, data=as_selection(source.data, origin).with_notes(*notes))
 
 
 def _is_dataset(value: Any) -> bool:

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.data import DATASETS, DataSet, DataSource, Digits, Iid, Partition, Sampler, sampler
 from dsgd.data.derived.held_out import SplitRule, with_split_rule
+from dsgd.data.derived.source_rows import is_renumbered, user_rows
 from dsgd.data.download import DATA_KEYS, takes_download
 from dsgd.data.examples import InputTraits
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.groups import groups_of
-from dsgd.data.partition import ByColumn, IndexLists, Owned, Reordered
+from dsgd.data.partition import ByColumn, IndexLists, ListedRows, Owned, Reordered
 from dsgd.data.representatives import SHUFFLED, Order, order_of
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.check import why_watched
@@ -71,6 +72,7 @@ class Task:
 @dataclass(frozen=True)
 class _TaskTraits:
     _legacy: bool = False  # no setting: `with_rule` sets it for a folder or pickle of dsgd 0.4 or earlier
+    _counts_examples: bool = False  # likewise, for a folder of dsgd 0.6 or earlier
 
 
 def has_legacy_rule(task: Task) -> bool:
@@ -130,13 +132,25 @@ def mini_batches(
     partition, owners = task.partition, data.train.owners
     if owners is not None and isinstance(partition, Iid):
         partition = Owned(owners)
-    if isinstance(partition, IndexLists) and isinstance(data.train, Rows):
-        partition = data.train.listed_by(partition)
+    if isinstance(partition, IndexLists):
+        partition = counting_rows(task, partition, data)
     with about("task.partition"):
         groups, _ = groups_of(partition, data)
     if order:
         partition = Reordered(partition, order)
     return sampler(partition, groups, n, batch_size, seed, declared(InputTraits, data.train.x).weights)
+
+
+def counting_rows(task: Task, lists: IndexLists, data: DataSet) -> IndexLists | ListedRows:
+    """Return the partition in which the numbers of the lists mean the rows of the user's data."""
+    if is_renumbered(data) and not counts_examples(task):
+        return ListedRows(lists, *user_rows(data))
+    return data.train.listed_by(lists) if isinstance(data.train, Rows) else lists
+
+
+def counts_examples(task: Task) -> bool:
+    """Return True if a task's index lists count the examples that dsgd has selected, as in dsgd 0.6."""
+    return declared(_TaskTraits, task)._counts_examples
 
 
 def module_for(model: Model, data: DataSet) -> nn.Module:

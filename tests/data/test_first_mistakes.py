@@ -27,7 +27,7 @@ class Folder(Dataset):
 def test_an_image_that_cannot_be_read_is_named_by_its_file(taken, index, tmp_path):
     (tmp_path / "4.png").touch()
     images = Folder(tmp_path) if taken is None else Subset(Folder(tmp_path), taken)
-    with pytest.raises(InputError, match=rf"^train, example {index} \(.*4\.png\): .*truncated"):
+    with pytest.raises(InputError, match=rf"^train, example {index} .*\(.*4\.png\): .*truncated"):
         from_torch(images, images, lazy=True)
 
 

@@ -202,9 +202,10 @@ def from_hugging_face(
             tenth becomes the test set.
         x: The input column of images or arrays, several columns with one number each, or the columns that a text model
             receives.
-        y: The label column. String labels are numbered in sorted order.
+        y: The label column. String labels are numbered in sorted order. A `ClassLabel`'s classes are matched by name.
         train: The name of the training split.
-        test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid".
+        test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid". Beside
+            the test split, such a split becomes the validation set.
         classes: The number of classes; by default the largest label determines it.
         labels: The label type, as in `from_torch`. "next_token" needs no label column.
         pad_id: The id of the padding token; by default that of the texts' padding, or of the model.

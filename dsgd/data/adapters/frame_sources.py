@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,11 +15,14 @@ from dsgd.data.adapters import frames as tables
 from dsgd.data.adapters.torch_sources import STANDARDISE, input_remedy, of_parts, warn_of_ids
 from dsgd.data.columns import NO_COLUMNS
 from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.class_labels import MATCHED, declared_classes, match_classes
 from dsgd.data.conversion.items import Several, row_of
-from dsgd.data.conversion.labels import UNLABELLED, check_kind, unlabelled
+from dsgd.data.conversion.labels import UNLABELLED, check_kind, kind_of, unlabelled
+from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
 from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, read_examples
 from dsgd.data.conversion.token_rows import TokenRows, token_rows
+from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.conversion.values import class_names, read_class, read_input
 from dsgd.data.encoding import Encoding, InputColumn
 from dsgd.data.examples import DataSet, Labels
@@ -29,13 +32,33 @@ from dsgd.errors import InputError
 
 USUAL_X, USUAL_Y = "image", "label"  # the defaults of `from_hugging_face`, which tokenised texts need not have
 MANY_INPUTS = 100  # more columns of inputs are pixels or the like, which no partition wants a copy of
+OWN_VALIDATION = "validated on the data set's validation split"
+RANDOM_TENTH = "tested on a random tenth"
 TEST_SHARE = 0.1  # of data without a second split
 
 
 def of_tables(
     splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
 ) -> DataSet:
-    """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`."""
+    """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`.
+
+    A validation split beside them is not part of the hash, by which the folders of dsgd 0.6 know the data.
+    """
+    data = _of_two_splits(splits, names, x, y, classes, settings)
+    validation = tables.validated_by(splits, names[0], tables.tested_on(splits, names[1]))
+    if validation is None:
+        return data
+    try:
+        other = _of_two_splits(splits, (names[0], validation), x, y, classes, settings)
+        return validated_on(data, other).with_notes(OWN_VALIDATION)
+    except InputError as error:
+        warnings.warn(f"task: dsgd ignores the split {validation!r} ({error})", stacklevel=3)
+        return data
+
+
+def _of_two_splits(
+    splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
+) -> DataSet:
     check_kind(settings.labels)
     x = x if isinstance(x, str) else list(x)
     train, test = names[0], tables.tested_on(splits, names[1])
@@ -58,9 +81,7 @@ def _of_arrays(
     """Return the data set whose inputs are one array of numbers for each row."""
     train, test = names[0], tables.tested_on(splits, names[1])
     found = {name: tables.split_of(splits, name) for name in (train, test)}
-    first = next(iter(found[train][y]), None) if tables.has(found[train], y) else None
-    arrays = np.size(np.asarray(first, object)) > 1 and not _are_texts(found[train], x, settings)
-    if by_class := settings.labels == "classes" or (settings.labels == "auto" and not arrays):
+    if by_class := _has_classes(found[train], x, y, settings):
         _check_labelled(found[train], found[test], y, test)
     called = class_names([table[y] for table in found.values() if tables.has(table, y)]) if by_class else {}
     inputs = [x] if isinstance(x, str) else list(x)
@@ -72,6 +93,10 @@ def _of_arrays(
         read = read_examples(rows, f"{name}, row", input_of, label_of)
         parts.append(Read(tables.with_columns(read.examples, found[name], pixels), read.arguments))
     warn_of_ids(parts)
+    notes = [f"tested on the split {test!r}"] * (test != names[1])
+    parts, numbers = _match_classes(parts, found, [y])
+    if numbers:
+        called, notes = numbers, [*notes, MATCHED]
     return assembled(
         parts[0].examples,
         parts[1].examples,
@@ -79,9 +104,34 @@ def _of_arrays(
         classes,
         names=called,
         encoding=Encoding("frame_column" if isinstance(x, str) else "frame", [InputColumn(str(one)) for one in inputs]),
-        notes=[f"tested on the split {test!r}"] * (test != names[1]),
+        notes=notes,
         remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}"),
     )
+
+
+def _has_classes(train: Any, x: str | Sequence[str], y: str, settings: TextSettings) -> bool:
+    """Return True if each label is one class, by its name or its number."""
+    if settings.labels != "auto" or not tables.has(train, y):
+        return settings.labels in ("auto", "classes")
+    first = np.asarray(next(iter(train[y]), None), object)
+    if first.size > 1:
+        return _are_texts(train, x, settings)
+    with suppress(TypeError, ValueError):  # the reader names the row
+        if not isinstance(first.item(), str):
+            return kind_of(np.array([*map(float, train[y])]), "auto") == "classes"
+    return True
+
+
+def _match_classes(
+    reads: Sequence[Read], splits: Mapping[str, Any], columns: Sequence[str]
+) -> tuple[list[Read], dict[str, int]]:
+    """Apply `match_classes` to the training and test split, unless they are one."""
+    if len(splits) < 2:
+        return [*reads], {}
+    declared = {}
+    for (name, table), read in zip(splits.items(), reads, strict=True):
+        declared[name] = declared_classes(table, np.arange(len(read.examples)), read.examples.y, columns)
+    return match_classes(reads, declared)
 
 
 def _with_names(data: DataSet, splits: Sequence[Any], x: str | Sequence[str]) -> DataSet:
@@ -131,15 +181,21 @@ def _of_texts(
             tables.check_columns(table, inputs, name)
             rows = (row | {IDS: row[inputs[0]]} for row in rows)
         read.append(token_rows(rows, f"{name}, row", labels))
-    notes = [f"tested on the split {name!r}" for name in names[1:] if name != "test"]
-    if len(read) == 1:
-        read, notes = _with_test(read[0]), ["tested on a random tenth"]
-    if all(np.ndim(row.label) == 0 and row.label == UNLABELLED for row in read[1].rows):
-        raise unlabelled(names[-1])
     if inputs and IDS not in inputs:
         inputs = [IDS, *inputs[1:]]
-    (train, test), form = padded_texts(read, 1, replace(settings, inputs=inputs))
-    return of_parts(train, test, classes, replace(form, notes=(*form.notes, *notes)), tokens=True)
+
+    def padded(train: TokenRows, test: TokenRows) -> DataSet:
+        if all(np.ndim(row.label) == 0 and row.label == UNLABELLED for row in test.rows):
+            raise unlabelled(names[-1])
+        parts, form = padded_texts([train, test], 1, replace(settings, inputs=inputs))
+        parts, numbers = _match_classes(parts, {name: splits[name] for name in names}, labels)
+        if numbers:
+            form = replace(form, names=numbers, notes=(*form.notes, MATCHED))
+        return of_parts(parts[0], parts[1], classes, form, tokens=True)
+
+    if len(read) == 1:
+        return _with_test(read[0], padded)
+    return padded(*read).with_notes(*(f"tested on the split {name!r}" for name in names[1:] if name != "test"))
 
 
 def random_split(rows: int) -> tuple[Labels, Labels]:
@@ -149,13 +205,15 @@ def random_split(rows: int) -> tuple[Labels, Labels]:
     return np.sort(trained), np.sort(tested)
 
 
-def _with_test(whole: TokenRows) -> list[TokenRows]:
+def _with_test(whole: TokenRows, convert: Callable[[TokenRows, TokenRows], DataSet]) -> DataSet:
     """Set a random share of the texts aside for the test, the same in every run."""
     if len(whole.rows) < 2:
         raise InputError("got one text and no split for the test; expected at least two")
     trained, tested = random_split(len(whole.rows))
     parts = {"rows for training, number": trained, "rows for the test, number": tested}
-    return [TokenRows(at, [whole.rows[i] for i in some]) for at, some in parts.items()]
+    with naming_rows(lambda: convert(whole, whole)):
+        data = convert(*(TokenRows(at, [whole.rows[i] for i in some]) for at, some in parts.items()))
+    return as_selection(data, Origin(trained, len(whole.rows))).with_notes(RANDOM_TENTH)
 
 
 def _check_labelled(train: Any, test: Any, y: str, name: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -13,6 +14,7 @@ import numpy as np
 
 from dsgd.data.columns import columns_of, is_value
 from dsgd.data.conversion.items import TOKENISE, is_words
+from dsgd.data.conversion.validation_split import VALIDATION
 from dsgd.data.examples import Examples
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import InputError
@@ -32,7 +34,26 @@ def opened(dataset: str | Path, **options: Any) -> Any:
         if options:
             raise InputError(f"{dataset}: got a config; expected none for a folder of save_to_disk")
         return library.load_from_disk(str(dataset))
-    return library.load_dataset(str(dataset), **options)
+    splits = library.load_dataset(str(dataset), **options)
+    if Path(dataset).is_dir():
+        _warn_of_unread_images(Path(dataset), [*splits.values()])
+    return splits
+
+
+def _warn_of_unread_images(folder: Path, splits: Sequence[Any]) -> None:
+    """Warn if `datasets` has skipped images, as it does where the names of only some files seem to name a split."""
+    if splits[0].info.builder_name != "imagefolder":
+        return
+    suffixes = import_module("datasets.packaged_modules.imagefolder.imagefolder").ImageFolder.EXTENSIONS
+    images = [file.relative_to(folder) for file in folder.rglob("*") if file.suffix.lower() in suffixes]
+    visible = [file for file in images if not any(part.startswith((".", "__")) for part in file.parts)]
+    columns = sum(type(kind).__name__ == "Image" for kind in splits[0].features.values())
+    if 0 < (loaded := columns * sum(map(len, splits))) < len(visible):
+        warnings.warn(
+            f"{folder}: datasets has loaded only {loaded:,} of the {len(visible):,} image files; if some files have "
+            "train, test or val in their names, it skips all others: move all images into the folders train and test",
+            stacklevel=2,
+        )
 
 
 def split_of(splits: Any, name: str) -> Any:
@@ -60,6 +81,13 @@ def tested_on(splits: Any, name: str) -> str:
     if name != "test" or not isinstance(splits, Mapping):
         return name
     return next((split for split in ("test", "validation", "valid") if split in splits), name)
+
+
+def validated_by(splits: Any, train: str, test: str) -> str | None:
+    """Return the name of a validation split beside the splits for training and test; None if there is none."""
+    if not isinstance(splits, Mapping) or test in VALIDATION:
+        return None
+    return next((name for name in VALIDATION if name in splits and name != train), None)
 
 
 def is_table(given: Any) -> bool:

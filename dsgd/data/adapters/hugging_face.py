@@ -14,10 +14,11 @@ import numpy as np
 
 from dsgd.data.adapters import frames
 from dsgd.data.adapters.custom import from_hugging_face
-from dsgd.data.adapters.frame_sources import USUAL_X, USUAL_Y, random_split
+from dsgd.data.adapters.frame_sources import RANDOM_TENTH, USUAL_X, USUAL_Y, random_split
 from dsgd.data.adapters.hub import open_splits
 from dsgd.data.changes import Versions
 from dsgd.data.conversion.labels import Kind
+from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
 from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
 from dsgd.data.examples import DataSet, Pixels
@@ -34,7 +35,8 @@ WATCHED_FILES = 100  # of a folder, for changes while a program runs; it may hav
 class HuggingFace(Downloadable):
     """A Hugging Face data set of images, numbers or tokenised texts, by name or folder; needs the extra `hub`.
 
-    Images are standardised per channel. If some have colour, all become RGB.
+    Images are standardised per channel. If some have colour, all become RGB. A validation split beside the test split
+    becomes the validation set.
 
     - `path`: a name on the Hub, such as zh-plus/tiny-imagenet, or a local folder
     - `config`: the configuration (subset), if the data set has several
@@ -78,7 +80,21 @@ class HuggingFace(Downloadable):
 @lru_cache(maxsize=2)
 def _load(spec: HuggingFace, versions: Versions) -> DataSet:
     """Convert the data set; `versions` keeps outdated data from being taken out of the cache."""
-    splits, notes = _two_splits(spec)
+    splits = open_splits(spec.path, spec.config, spec.revision, spec._may_download)
+    if not isinstance(splits, Mapping):
+        splits = {"train": splits}
+    whole = frames.split_of(splits, spec.train)
+    has_default_test = spec.test == "test" and spec.train != "test"
+    if len(splits) > 1 or not has_default_test:
+        return _convert(spec, _used_splits(spec, splits))
+
+    trained, tested = random_split(len(whole))
+    with naming_rows(lambda: _convert(spec, {spec.train: whole, "test": whole})):
+        data = _convert(spec, {spec.train: whole.select(trained), "test": whole.select(tested)})
+    return as_selection(data, Origin(trained, len(whole))).with_notes(RANDOM_TENTH)
+
+
+def _convert(spec: HuggingFace, splits: Mapping[str, Any]) -> DataSet:
     images = [name for name, kind in splits[spec.train].features.items() if type(kind).__name__ == "Image"]
     x = spec.x or (images[0] if len(images) == 1 else USUAL_X)
     _check_default_columns(spec, splits, images)
@@ -88,7 +104,6 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
         raise bad_value("size", spec.size, "none, since x is no column of images")
 
     data = from_hugging_face(splits, x, spec.y, train=spec.train, test=spec.test, labels=spec.labels).load()
-    data = replace(data, description=replace(data.description, notes=(*data.description.notes, *notes)))
     return _standardise(data) if x in images else data
 
 
@@ -103,18 +118,14 @@ def _check_default_columns(spec: HuggingFace, splits: Mapping[str, Any], images:
         raise bad_value("y", spec.y, f"one of {', '.join(columns)}")
 
 
-def _two_splits(spec: HuggingFace) -> tuple[dict[str, Any], list[str]]:
-    """Return the training and test splits by name, and a note if dsgd has made them."""
-    splits = open_splits(spec.path, spec.config, spec.revision, spec._may_download)
-    if not isinstance(splits, Mapping):
-        splits = {"train": splits}
-    train = frames.split_of(splits, spec.train)
-    has_default_test = spec.test == "test" and spec.train != "test"
-    if len(splits) == 1 and has_default_test:
-        trained, tested = map(train.select, random_split(len(train)))
-        return {spec.train: trained, "test": tested}, ["tested on a random tenth"]
+def _used_splits(spec: HuggingFace, splits: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the splits for training and test by name, and a validation split if there is one."""
     test = frames.tested_on(splits, spec.test)
-    return {spec.train: train, test: frames.split_of(splits, test)}, []
+    used = {name: frames.split_of(splits, name) for name in (spec.train, test)}
+    validation = frames.validated_by(splits, spec.train, test)
+    if validation and {*splits[validation].column_names} >= {*used[test].column_names}:
+        used[validation] = splits[validation]
+    return used
 
 
 def _with_uniform_images(splits: Mapping[str, Any], x: str, spec: HuggingFace) -> dict[str, Any]:
@@ -125,8 +136,16 @@ def _with_uniform_images(splits: Mapping[str, Any], x: str, spec: HuggingFace) -
     columns = {}
     for name, table in splits.items():
         images = _Images(table[x], "RGB" if has_colour else "L", spec.size)
-        columns[name] = {spec.y: table[spec.y], **frames.values_of(table), x: images}
+        columns[name] = _Columns({spec.y: table[spec.y], **frames.values_of(table), x: images}, table.features)
     return columns
+
+
+class _Columns(dict[str, Any]):
+    """The columns of a split, with its `features`, which name the classes."""
+
+    def __init__(self, columns: Mapping[str, Any], features: Mapping[str, Any]) -> None:
+        super().__init__(columns)
+        self.features = features
 
 
 @dataclass(frozen=True)
@@ -166,7 +185,8 @@ def _standardise(data: DataSet) -> DataSet:
     deviation = np.sqrt(np.maximum(squares - mean**2, 0)).round(4)
     deviation[deviation == 0] = 1
     scale = Scale(mean.round(4)[:, None, None].tolist(), deviation[:, None, None].tolist())
-    for images in (x, data.test.x):
+    validation = [] if data.validation is None else [data.validation.x]
+    for images in (x, data.test.x, *validation):
         images -= np.asarray(scale.mean)
         images /= np.asarray(scale.deviation)
     encoding = replace(data.description.encoding, scales=(scale,))

@@ -11,9 +11,12 @@ from typing import Any
 
 from dsgd.data.adapters.frames import is_table, with_columns
 from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.class_labels import MATCHED, declared_classes, match_classes
 from dsgd.data.conversion.class_numbers import common_numbers
 from dsgd.data.conversion.items import examples_in, items_of, shown
 from dsgd.data.conversion.labels import check_kind, kind_of
+from dsgd.data.conversion.loaders import keeps_order
+from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.padding import TextForm, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, owned, read_examples
 from dsgd.data.conversion.token_labels import NOT_SHIFTED, SHIFTED_UNASKED
@@ -42,29 +45,41 @@ def of_torch(
         settings = replace(settings, inputs=[settings.inputs])
     sources = {**trains, **tests}
     # One source is read after the other: a loader's pass holds the random numbers until it ends.
-    streams = {name: items_of(source, name, limit) for name, source in sources.items()}
+    origins = {name: Origin() for name in sources}
+    streams = {name: items_of(source, name, limit, origins[name]) for name, source in sources.items()}
     head = [*islice(streams[first := next(iter(streams))], 1)]
     streams[first] = chain(head, streams[first])
     if settings.labels == "next_token" or settings.pad_id is not None or any(map(has_tokens, head)):
         splits = [
-            token_rows(items, f"{name}, example", pad_id=pad_id_of_collator(sources[name]))
+            token_rows(items, _counting(name, sources[name]), pad_id=pad_id_of_collator(sources[name]))
             for name, items in streams.items()
         ]
         each, form = padded_texts(splits, len(trains), settings)
         tokens = tokens is not False
     else:
         each = [
-            read_examples(examples_in(items, name, settings.inputs), f"{name}, example")
+            read_examples(examples_in(items, name, settings.inputs), _counting(name, sources[name]))
             for name, items in streams.items()
         ]
         form = TextForm(settings.labels)
+    declared = {}
+    for place, (name, source) in enumerate(sources.items()):
+        declared[name] = declared_classes(source, origins[name].rows, each[place].examples.y)
+    each, numbers = match_classes(each, declared, len(trains))
+    if numbers:
+        form = replace(form, names=numbers, notes=(*form.notes, MATCHED))
     readings = [_joined(each, form, trains, tests, classes, tokens, limit)]
     if NOT_SHIFTED in form.notes:
         with suppress(InputError):  # labels that cannot be shifted have one reading
             each, form = padded_texts(splits, len(trains), replace(settings, labels="next_token"))
             form = replace(form, notes=(SHIFTED_UNASKED, *form.notes))
             readings.append(_joined(each, form, trains, tests, classes, tokens, limit))
-    return tuple(readings)
+    return tuple(with_origins(data, [origins[name] for name in trains]) for data in readings)
+
+
+def _counting(name: str, source: Any) -> str:
+    """Return the words before an example's number in errors. While a loader is read, its rows are not yet known."""
+    return f"{name}, example" if keeps_order(source) else f"{name}, the sampler's draw"
 
 
 def _joined(

@@ -13,6 +13,7 @@ import numpy as np
 from dsgd.data.columns import is_value, plain_value
 from dsgd.data.conversion.labels import Array
 from dsgd.data.conversion.loaders import adds_nothing, is_loader, is_stream, one_pass
+from dsgd.data.conversion.origins import Origin
 from dsgd.data.conversion.single_pass import (
     ANOTHER_SEED,
     check_indexed,
@@ -47,10 +48,10 @@ class _Generated:
         return self.function()
 
 
-def items_of(source: Any, name: str, limit: int | None = None) -> Iterator[Any]:
+def items_of(source: Any, name: str, limit: int | None = None, origin: Origin | None = None) -> Iterator[Any]:
     """Yield the first `limit` examples as they are. Errors name the split, `name`.
 
-    Afterwards it warns if further passes would give other examples.
+    Afterwards it fills in `origin`, and warns if further passes would give other examples.
     """
     if callable(source) and not (hasattr(source, "__iter__") or hasattr(source, "__getitem__")):
         source = _Generated(source) if isgeneratorfunction(source) else source()
@@ -61,15 +62,25 @@ def items_of(source: Any, name: str, limit: int | None = None) -> Iterator[Any]:
     loads = is_loader(source)
     streams = is_stream(source.dataset) if loads else not _is_indexed(source)
     seen, count, texts = set[int](), 0, False
-    for item in islice(one_pass(source, name) if loads else _items(source, name), limit):
+    sampled = list[int]()
+    items = one_pass(source, name, sampled=None if streams else sampled) if loads else _items(source, name)
+    for item in islice(items, limit):
         yield item
         count, texts = count + 1, isinstance(item, Mapping) and IDS in item
         if streams:  # before the next item, for which a stream may use its arrays again
             seen.add(signature(item))
+    if origin is not None:
+        _fill_origin(origin, source.dataset if loads else source, sampled[:limit], count)
     if not streams:
         (check_loader if loads else check_indexed)(source, name, texts)
     elif count != limit:  # who sets a limit knows that the stream has more
         check_stream(one_pass(source, name, ANOTHER_SEED) if loads else source, seen, name)
+
+
+def _fill_origin(origin: Origin, dataset: Any, sampled: list[int], count: int) -> None:
+    """Take a sampler's indices for the rows. Without one for each example, the rows are the order of reading."""
+    origin.rows = np.array(sampled if len(sampled) == count else range(count), np.int64)
+    origin.size = max(len(dataset) if _is_indexed(dataset) else 0, int(origin.rows.max(initial=-1)) + 1)
 
 
 def examples_in(

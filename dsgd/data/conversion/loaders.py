@@ -5,7 +5,9 @@ from __future__ import annotations
 import warnings
 from bdb import BdbQuit
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from copy import copy
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
@@ -31,18 +33,28 @@ def adds_nothing(loader: Any) -> bool:
     return whole and loader.batch_size is not None and loader.collate_fn is data.default_collate
 
 
+def keeps_order(source: Any) -> bool:
+    """Return False for a loader whose examples are read in the order of a sampler."""
+    if not is_loader(source) or is_stream(source.dataset) or adds_nothing(source):
+        return True
+    return type(getattr(source.batch_sampler, "sampler", source.sampler)).__name__ == "SequentialSampler"
+
+
 def _takes_all(order: Any, dataset: Any) -> bool:
     from torch.utils import data
 
     return type(order) in (data.SequentialSampler, data.RandomSampler) and len(order.data_source) == len(dataset)
 
 
-def one_pass(loader: Any, name: str, seed: int = 0) -> Iterator[Any]:
-    """Yield the examples of one epoch, the same for the same `seed`. Errors name the split, `name`."""
+def one_pass(loader: Any, name: str, seed: int = 0, sampled: list[int] | None = None) -> Iterator[Any]:
+    """Yield the examples of one epoch, the same for the same `seed`. Errors name the split, `name`.
+
+    The indices that the loader's sampler draws are appended to `sampled`.
+    """
     import torch
 
     with drawing(seed, torch.device("cpu")):
-        for batch in _batches(loader, name):
+        for batch in _batches(loader, name, sampled):
             try:
                 yield from [batch] if loader.batch_sampler is None else unbatched(batch)
             except (TypeError, ValueError):
@@ -50,11 +62,11 @@ def one_pass(loader: Any, name: str, seed: int = 0) -> Iterator[Any]:
                 raise InputError(f"{name}: got a collator whose batches cannot be split; expected {wanted}") from None
 
 
-def _batches(loader: Any, name: str) -> Iterator[Any]:
+def _batches(loader: Any, name: str, sampled: list[int] | None) -> Iterator[Any]:
     """Yield the batches of one epoch, with the last one that `drop_last` would leave out."""
     complete, count = _completed(loader), 0
     try:
-        for batch in complete:
+        for batch in _recording(complete, sampled):
             count += 1
             yield batch
     except BdbQuit:
@@ -83,11 +95,37 @@ def _completed(loader: Any) -> Any:
         order = data.SequentialSampler(order.data_source)
     if order is batches.sampler and not batches.drop_last:
         return loader
+    return _changed(loader, batch_sampler=data.BatchSampler(order, batches.batch_size, False), drop_last=False)
+
+
+def _recording(loader: Any, sampled: list[int] | None) -> Any:
+    """Return a copy of a plain DataLoader that appends the indices of its batches to `sampled`; any other as it is."""
+    from torch.utils import data
+
+    if sampled is None or type(loader) is not data.DataLoader or loader.batch_sampler is None:
+        return loader
+    return _changed(loader, batch_sampler=_RecordingSampler(loader.batch_sampler, sampled))
+
+
+@dataclass(frozen=True)
+class _RecordingSampler:
+    batches: Iterable[Any]
+    sampled: list[int]
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self._record, self.batches)  # a generator would start the sampler later, and change its draws
+
+    def _record(self, batch: Any) -> Any:
+        with suppress(TypeError, ValueError):  # a data set may have other keys than numbers
+            self.sampled.extend(map(int, batch))
+        return batch
+
+
+def _changed(loader: Any, **attributes: Any) -> Any:
     # A DataLoader refuses to have these set. Persistent workers belong to the user's loader.
-    complete = object.__new__(type(loader))
-    changed = {"batch_sampler": data.BatchSampler(order, batches.batch_size, False), "drop_last": False}
-    vars(complete).update(vars(loader), **changed, persistent_workers=False, _iterator=None)
-    return complete
+    changed = object.__new__(type(loader))
+    vars(changed).update(vars(loader), **attributes, persistent_workers=False, _iterator=None)
+    return changed
 
 
 def unbatched(batch: Any) -> Iterable[Any]:

@@ -109,6 +109,8 @@ def read_class(given: Any, names: Mapping[str, int], column: str) -> int:
         pass
     expected = "a name, as the other classes have" if names else "the number of a class, from 0 on, or names for all"
     remedy = f": {FILL}" if _is_missing(given) else ""
+    if not (names or remedy):
+        remedy = "; or labels='numbers' for a regression"
     raise InputError(f"got {_plain(given)!r} in column {column!r}; expected {expected}{remedy}")
 
 

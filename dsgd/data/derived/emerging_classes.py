@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from dsgd.data.derived.source_rows import numbered
 from dsgd.data.examples import DataSet, DataSource, InputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
@@ -45,7 +46,8 @@ class EmergingClasses:
         number[labels] = generator(self.order, "classes", "order").permutation(len(labels))
         train, test = number[whole.train.y], number[whole.test.y]
         known = train < self.base
-        trained = replace(whole.train, y=train).subset(known)
+        trained = replace(numbered(whole), y=train).subset(known)
+        validation = None if whole.validation is None else replace(whole.validation, y=number[whole.validation.y])
 
         encoding = whole.description.encoding
         before = encoding.source_classes or range(whole.classes)
@@ -54,5 +56,6 @@ class EmergingClasses:
             whole,
             train=trained if declared(InputTraits, trained.x).drawn else trained.loaded(),
             test=replace(whole.test, y=test),
+            validation=validation,
             description=replace(whole.description, encoding=replace(encoding, source_classes=source_classes)),
         )

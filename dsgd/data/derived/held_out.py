@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 import numpy as np
 
 from dsgd.data.derived.inner_splits import loads_legacy, note_drawn, with_legacy_load, without_legacy_load
+from dsgd.data.derived.source_rows import numbered
 from dsgd.data.examples import DataSet, DataSource, Examples
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.partition import Indices
@@ -106,7 +107,7 @@ class HeldOut(ValidationSplit):
         found = whole.sha256 if isinstance(tested, slice) else sha256(f"{whole.sha256} drawn".encode()).hexdigest()
         tested, found = _sparing_sites(whole.train, tested, found, self._rule)
         trained = slice(-self.size) if isinstance(tested, slice) else np.delete(np.arange(len(y)), tested)
-        train, test = whole.train.subset(trained), whole.train.subset(tested).loaded()
+        train, test = numbered(whole).subset(trained), whole.train.subset(tested).loaded()
         data = replace(whole, train=train, test=test, sha256=found)
         return data if found == whole.sha256 else note_drawn(data, self.load)
 
@@ -127,7 +128,7 @@ class HeldOutRows(ValidationSplit):
         order = generator(0, "held out").permutation(len(whole.train))
         tested, found = _sparing_sites(whole.train, np.sort(order[: self.size]), whole.sha256, self._rule)
         trained = np.delete(np.arange(len(order)), tested)
-        left = whole.train.subset(trained)
+        left = numbered(whole).subset(trained)
         train = Rows(left.x, left.y, left.owners, columns=left.columns, rows=trained, in_file=len(whole.train))
         data = replace(whole, train=train, test=whole.train.subset(tested).loaded(), sha256=found)
         return data if found == whole.sha256 else note_drawn(data, self.load)

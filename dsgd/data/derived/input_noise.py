@@ -56,7 +56,8 @@ def _load(spec: InputNoise, versions: Versions, rule: object) -> DataSet:
     train, test = (
         part.mapped(partial(_noisy, spec, name)) for name, part in (("train", whole.train), ("test", whole.test))
     )
-    return replace(whole, train=train, test=test)
+    validation = None if whole.validation is None else whole.validation.mapped(partial(_noisy, spec, "validation"))
+    return replace(whole, train=train, test=test, validation=validation)
 
 
 def _noisy(spec: InputNoise, name: str, x: Inputs) -> Inputs:

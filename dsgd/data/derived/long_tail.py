@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.data.derived.source_rows import numbered
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.representatives import Order, order_of
 from dsgd.ensemble.rng import generator
@@ -76,7 +77,7 @@ class LongTail:
             test = kept(test, whole.test.y, each, "test", "test_each", self.test_each)
         return replace(
             whole,
-            train=whole.train.subset(train),
+            train=numbered(whole).subset(train),
             test=whole.test.subset(test),
         )
 

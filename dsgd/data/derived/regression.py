@@ -46,6 +46,7 @@ class Regression:
         spread = (whole.train.x - mean).std(dtype=np.float64).astype(np.float32) or np.float32(1)
         scale = Scale(mean.tolist(), float(spread))
         train, test = (part.mapped(scale.standardise) for part in (whole.train, whole.test))
+        validation = None if whole.validation is None else whole.validation.mapped(scale.standardise)
         encoding = whole.description.encoding
         description = replace(whole.description, encoding=replace(encoding, scales=(*encoding.scales, scale)))
-        return replace(whole, train=train, test=test, description=description)
+        return replace(whole, train=train, test=test, validation=validation, description=description)

@@ -2,63 +2,47 @@
 
 from __future__ import annotations
 
-from copy import copy
-from dataclasses import dataclass, replace
-
 import numpy as np
 
-from dsgd.data.columns import columns_of
-from dsgd.data.derived.emerging_classes import EmergingClasses
-from dsgd.data.derived.held_out import HeldOut, HeldOutRows, HeldOutSplit
-from dsgd.data.derived.input_noise import InputNoise
-from dsgd.data.derived.label_noise import LabelNoise
-from dsgd.data.derived.long_tail import LongTail
-from dsgd.data.derived.regression import Regression
-from dsgd.data.derived.resized import Resized
-from dsgd.data.derived.validation import Validated, ValidatedOn
-from dsgd.data.examples import DataSet, DataSource, Labels
+from dsgd.data.examples import DataSet, DataSource, Examples, Labels
 from dsgd.data.files.table_examples import Rows
 from dsgd.ensemble.rng import generator
 
-ROW = "source row"
-
 
 def source_rows(source: DataSource) -> Labels:
-    """Return each training example's index in the innermost data set, (N,).
+    """Return each training example's row in the user's data, (N,)."""
+    return user_rows(source.load())[0]
 
-    For a table that is its row. The data sets of `per_replica` count as one after another.
+
+def user_rows(data: DataSet) -> tuple[Labels, int]:
+    """Return each training example's row in the user's data, (N,), and the number of rows that these have.
+
+    The data sets of `per_replica` count as one after another.
     """
-    # A subclass may select in another way.
-    if type(source).__module__.startswith("dsgd."):
-        if isinstance(source, ValidatedOn | HeldOutSplit | LabelNoise | InputNoise | Regression | Resized):
-            return source_rows(source.source)
-        if isinstance(source, Validated | HeldOut | HeldOutRows | LongTail | EmergingClasses):
-            numbered = copy(source)  # `replace` would drop a validation split's rule
-            vars(numbered)["source"] = _Numbered(source.source)
-            return numbered.load().train.columns[ROW]
-
-    data = source.load()
     train = data.train
+    if train.columns.user_rows is not None and len(train.columns.user_rows) == len(train):
+        return train.columns.user_rows, train.columns.user_size
     if isinstance(train, Rows) and train.rows is not None:
-        return train.rows
+        return train.rows, train.in_file
+
+    # The examples in pickles of dsgd 0.6 and earlier have no `user_rows`.
     rows = np.arange(len(train))
     if len(data.description.rows) == len(train):
         rows = np.array(data.description.rows)
     if train.owners is not None:
         shuffle = generator(0, "owners").permutation(len(train))  # that of `per_replica`
         if np.array_equal(np.sort(train.owners)[shuffle], train.owners):
-            return rows[shuffle]
-    return rows
+            rows = rows[shuffle]
+    return rows, int(rows.max()) + 1
 
 
-@dataclass(frozen=True)
-class _Numbered:
-    """A data set with its source rows as a column, which follows the examples into every subset."""
+def numbered(data: DataSet) -> Examples:
+    """Return the training examples with their rows in the user's data, which then follow them into every subset."""
+    return data.train.with_user_rows(*user_rows(data))
 
-    source: DataSource
 
-    def load(self) -> DataSet:
-        data = self.source.load()
-        own = data.train.columns.subset(slice(None), len(data.train))  # one of them may name the sites
-        columns = columns_of({**own, ROW: source_rows(self.source)})
-        return replace(data, train=replace(data.train, columns=columns))
+def is_renumbered(data: DataSet) -> bool:
+    """Return True if index lists mean other examples than in dsgd 0.6, which knew only the rows of `Rows`."""
+    train = data.train
+    counted = train.rows if isinstance(train, Rows) and train.rows is not None else np.arange(len(train))
+    return not np.array_equal(user_rows(data)[0], counted)

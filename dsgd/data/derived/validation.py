@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from numbers import Integral
 
-from dsgd.data.conversion.common_length import widened
+from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, with_split_rule
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.representatives import Order, order_of
-from dsgd.errors import KnobError, bad_value, check_least
+from dsgd.errors import bad_value, check_least
 
 
 @dataclass(frozen=True, eq=False)
@@ -62,28 +62,8 @@ class ValidatedOn:
     def load(self) -> DataSet:
         """Load the three parts. Raise ValueError if the two data sets are not of one kind."""
         whole, other = self.source.load(), self.split.load()
-        whole, other = widened(whole, other), widened(other, whole)
-        kinds = _kind(whole), _kind(other)
-        if unlike := [name for name in kinds[0] if kinds[0][name] != kinds[1][name]]:
-            got, wanted = (kind[unlike[0]] for kind in reversed(kinds))
-            raise KnobError("split", f"got the {unlike[0]} {got}; expected {wanted}, as the source has")
         digest = sha256(f"{whole.sha256} validated on {other.sha256}".encode()).hexdigest()
-        return replace(whole, classes=max(whole.classes, other.classes), validation=other.test, sha256=digest)
-
-
-def _kind(data: DataSet) -> dict[str, object]:
-    """Return what must agree, so that a model reads the examples of two data sets alike."""
-    return {
-        "kind of labels": data.targets,
-        "shape of a label": data.label_shape,
-        "loss": data.criterion,
-        "inputs": [argument.name for argument in data.arguments],
-        "number of classes": None if data.open_classes else data.classes,
-        "classes": data.description.classes,
-        "labels": "next_token" if data.shifted else "without a shift",
-        "pad id": data.pad_id,
-        "shape": [argument.shape for argument in data.arguments] or data.test.shape,
-    }
+        return replace(validated_on(whole, other), sha256=digest)
 
 
 def with_validation(data: DataSource, validation: int | DataSource) -> DataSource:

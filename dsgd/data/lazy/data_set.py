@@ -14,9 +14,11 @@ import numpy as np
 
 from dsgd.data.columns import Columns, columns_of
 from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.class_labels import common_classes, declared_classes
 from dsgd.data.conversion.class_numbers import common_numbers
 from dsgd.data.conversion.items import LABELS, row_of, shown
 from dsgd.data.conversion.labels import Array, Kind, check_kind, kind_of
+from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
@@ -163,6 +165,7 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
         )
         splits.append(split := _look_at(Reader(tuple(parts)), wishes))
         named += zip(sources, sources.values(), np.split(split.labels, split.reader.starts[1:-1]), strict=True)
+    _check_class_labels(splits, named)
     data = _assembled(splits[0], splits[1], wishes)
     names = common_numbers(named)
     if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:
@@ -181,7 +184,19 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
     digest = hashlib.sha256(f"lazy {data.classes} {kind} {data.tokens} {owned}".encode())
     for piece in (piece for split in splits for piece in _described(split)):
         digest.update(len(piece).to_bytes(8, "big") + piece)
-    return replace(data, train=trained, test=tested, sha256=digest.hexdigest())
+    origins = [Origin(part.indices, len(part.dataset)) for part in splits[0].reader.parts]
+    return with_origins(replace(data, train=trained, test=tested, sha256=digest.hexdigest()), origins)
+
+
+def _check_class_labels(splits: Sequence[_Split], named: Sequence[tuple[str, Any, Array]]) -> None:
+    """Raise KnobError if the sources' labels would need other numbers, which only data in memory can get."""
+    parts = [*splits[0].reader.parts, *splits[1].reader.parts]
+    declared = {}
+    for part, (name, source, labels) in zip(parts, named, strict=True):
+        declared[name] = declared_classes(source, part.indices, labels)
+    if numbers := common_classes(declared, len(splits[0].reader.parts)):
+        remedy = f"give all the same numbers, such as {numbers}, by align_labels_with_mapping"
+        raise bad_value("lazy", True, f"False for data sets whose ClassLabel names differ; or {remedy}")
 
 
 def _look_at(reader: Reader, wishes: Wishes) -> _Split:

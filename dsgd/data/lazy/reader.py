@@ -241,6 +241,7 @@ def _name(split: str, dataset: Any, index: int) -> str:
     with suppress(Exception):  # a user's attribute can be anything
         while isinstance(dataset, Subset):
             dataset, index = dataset.dataset, dataset.indices[index]
+            name += f" of a subset, {index} of its data set"  # dsgd itself may have taken the subset
         file, _ = dataset.samples[index]
         if isinstance(file, str | os.PathLike) and len(dataset.samples) == len(dataset) and os.path.lexists(file):
             return f"{name} ({file})"

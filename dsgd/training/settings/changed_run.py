@@ -186,8 +186,9 @@ def _derived_changes(old: Any, changes: dict[str, Any]) -> dict[str, Any]:
     if changes["name"] == names[0] and len(layers) > 1:
         layers, names = layers[1:], names[1:]
     # A source that is named keeps the parameters that it has in the run.
-    is_layer = isinstance(source_name, str) and source_name in names
-    kept = layers[names.index(source_name)] if is_layer else layers[0]
+    kept = layers[0]
+    if isinstance(source_name, str) and source_name in names:
+        kept = layers[names.index(source_name)]
     return changes | {"source": change_part(kept, source, "task.source")}
 
 

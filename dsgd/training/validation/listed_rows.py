@@ -1,0 +1,28 @@
+"""The line that says before training how index lists count, where dsgd trains on only some of the user's rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from dsgd.data.partition import IndexLists, ListedRows
+from dsgd.training.task import counting_rows
+
+if TYPE_CHECKING:
+    from dsgd.training.run import Run
+
+
+def listed_rows_lines(runs: Iterable[Run]) -> list[str]:
+    """Return one line if the index lists of any of the runs can name rows that are not trained on."""
+    for run in runs:
+        if not isinstance(run.task.partition, IndexLists):
+            continue
+        with suppress(OSError, ValueError):  # the run reports wrong data
+            listed = counting_rows(run.task, run.task.partition, run.task.data.load())
+            if isinstance(listed, ListedRows) and (unused := listed.in_file - len(np.unique(listed.rows))):
+                counting = f"{listed.lists.file} counts all {listed.in_file:,} rows of your data, from 0"
+                return [f"note: {counting}; the {unused:,} that are held out or dropped join no shard"]
+    return []

@@ -1,0 +1,311 @@
+"""In every reader, a row keeps its number and its class, and a declared validation split is used.
+
+The first input of an example is its row, and the second is 1 only in the marked row. The readers of Hugging Face's data
+sets need the package datasets, which `make real-packages` has.
+"""
+
+import json
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, Subset, SubsetRandomSampler, TensorDataset, default_collate
+
+import dsgd
+from dsgd import data as readers
+from dsgd.data import IndexLists, from_hugging_face, from_torch, per_replica, with_validation
+from dsgd.data.returned import source_of
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+N, MARKED = 60, 34
+ROWS = np.arange(N)
+X = np.stack([ROWS, ROWS == MARKED], axis=1).astype(np.float32)
+Y = ROWS % 3
+NAMES = np.array(["ant", "bee", "cat"])
+ALL = TensorDataset(torch.tensor(X), torch.tensor(Y))
+TEST = Subset(ALL, range(6))
+HALVES = Subset(ALL, range(30)), Subset(ALL, range(30, N))
+SAMPLED = [*range(N - 2, 5, -2)]
+
+
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+class Net(nn.Linear):
+    def __init__(self, fails=False):
+        super().__init__(2, 3)
+        self.fails = fails
+
+    def forward(self, input_ids):
+        x = input_ids.float()
+        return super().forward(x / N) + torch.log(1 - self.fails * x[:, 1:])
+
+
+def collate(items):
+    return default_collate(items)
+
+
+def sampled(dataset=ALL, rows=SAMPLED):
+    return DataLoader(dataset, 7, sampler=SubsetRandomSampler(rows))
+
+
+def frame(rows=ROWS, x=X):
+    return {"x": x[rows].tolist(), "label": NAMES[Y[rows]].tolist()}
+
+
+def texts(rows=ROWS):
+    return {"input_ids": X[rows].astype(int).tolist(), "label": NAMES[Y[rows]].tolist()}
+
+
+def table():
+    labels = np.where(ROWS == 3, "", NAMES[Y])  # one row is dropped
+    lines = [f"{row},{X[row, 1]},{labels[row]}\n" for row in ROWS]
+    Path("rows.csv").write_text("row,mark,label\n" + "".join(lines))
+    return readers.Table("rows.csv", "label", x=("row", "mark"), standardise=False, missing="drop")
+
+
+def libsvm():
+    Path("rows.svm").write_text("".join(f"{y} 1:{x[0]} 2:{x[1]}\n" for x, y in zip(X, Y, strict=True)))
+    return readers.Libsvm("rows.svm")
+
+
+def arrays():
+    np.savez("rows.npz", x=X, y=Y, test_x=X[:6], test_y=Y[:6])
+    return readers.Arrays(*(f"rows.npz:{name}" for name in ("x", "y", "test_x", "test_y")))
+
+
+def hub(columns):
+    """A data set that numbers the classes that it has."""
+    return pytest.importorskip("datasets").Dataset.from_dict(columns).class_encode_column("label")
+
+
+def saved(x="x", **splits):
+    pytest.importorskip("datasets").DatasetDict(splits).save_to_disk("saved")
+    return readers.HuggingFace("saved", x=x)
+
+
+def real(name, reader):
+    return pytest.param(reader, id=name, marks=pytest.mark.thorough)
+
+
+LAZY = {"lazy": True}
+READERS = {
+    "train and test": lambda: source_of((ALL, TEST)),
+    "a random fifth": lambda: source_of((X, Y)),
+    "a lazy fifth": lambda: source_of(ALL, LAZY),
+    "a fifth of a sampler": lambda: source_of(sampled()),
+    "three splits": lambda: source_of((sampled(), TEST, TEST)),
+    "a shuffling loader with a collator": lambda: from_torch(DataLoader(ALL, 7, True, collate_fn=collate), TEST),
+    "a sampler": lambda: from_torch(sampled(), TEST),
+    "a lazy sampler": lambda: from_torch(sampled(), TEST, lazy=True),
+    "clients": lambda: per_replica(HALVES, TEST),
+    "lazy clients": lambda: per_replica(HALVES, TEST, lazy=True),
+    "clients with a limit": lambda: per_replica(HALVES, TEST, limit=20),
+    "clients with samplers": lambda: per_replica([sampled(half, range(4, 30)) for half in HALVES], TEST),
+    "groups": lambda: source_of((ALL, TEST, {"north": [*range(1, N, 2)], "south": SAMPLED})),
+    "frames": lambda: from_hugging_face({"train": frame(), "test": frame(ROWS[:6])}, x="x"),
+    "a tenth of texts": lambda: from_hugging_face(texts()),
+    "table": table,
+    "libsvm": libsvm,
+    "arrays": arrays,
+    "validated": lambda: with_validation(source_of((X, Y)), 5),
+    "validated table": lambda: with_validation(table(), 5),
+    "held out": lambda: readers.HeldOut(from_torch(ALL, TEST), 5),
+    "long tail": lambda: readers.LongTail(per_replica(HALVES, TEST), 20, 0.7, split=1),
+    "a function's split": lambda: source_of(with_validation(source_of((X, Y)), 5).load()),
+}
+EVERY_READER = pytest.mark.parametrize(
+    "reader",
+    [
+        *(pytest.param(reader, id=name) for name, reader in READERS.items()),
+        real("a tenth of a folder", lambda: saved(train=hub(frame()))),
+        real("a folder", lambda: saved(train=hub(frame()), test=hub(frame(ROWS[1:3])))),
+        real("a tenth of tokenised texts", lambda: from_hugging_face(hub(texts()))),
+    ],
+)
+
+
+def run_on(source, **settings):
+    return dsgd.Run(**{"task": source, "model": Net, "n": 2, "batch_size": "full", "steps": 1} | settings)
+
+
+@EVERY_READER
+def test_a_marked_row_keeps_its_number_and_its_class(reader, capsys):
+    source = reader()
+    trained = {*source.load().train.x[:][:, 0].astype(int).tolist()}
+    assert MARKED in trained
+    nodes = dsgd.train(run_on(source)).nodes
+    assert {*np.concatenate(nodes.indices).tolist()} == trained
+
+    Path("lists.json").write_text(json.dumps([[MARKED], [row for row in range(N) if row != MARKED]]))
+    capsys.readouterr()
+    listed = run_on(dsgd.Task(source, IndexLists("lists.json")))
+    result = dsgd.train(listed)
+    assert capsys.readouterr().err.count(f"lists.json counts all {N} rows") == (len(trained) < N)
+    assert [shard.tolist() for shard in result.nodes.indices] == [[MARKED], sorted(trained - {MARKED})]
+    label = result.nodes.class_counts[0].argmax()
+    classes = source.load().description.classes
+    assert (classes[label] if classes else str(label)) in (NAMES[Y[MARKED]], str(Y[MARKED]))
+
+
+@pytest.mark.slow
+@EVERY_READER
+def test_a_nan_is_traced_to_the_marked_row(reader):
+    with pytest.raises(dsgd.Diverged, match=rf"example {MARKED}\b") as raised:
+        dsgd.train(run_on(reader(), model=partial(Net, fails=True), metrics=[]))
+    assert MARKED in raised.value.indices
+
+
+BROKEN = np.where(ROWS[:, None] == MARKED, np.nan, X).astype(np.float32)
+NO_TOKENS = texts() | {"input_ids": [[] if row == MARKED else [1, 2] for row in ROWS]}
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        lambda: source_of((BROKEN, Y)),
+        lambda: source_of(((BROKEN, Y), TEST, {0: [*range(1, N, 2)], 1: SAMPLED})),
+        lambda: from_hugging_face(NO_TOKENS),
+        real("a tenth of a folder", lambda: saved(train=hub(frame(x=BROKEN)))),
+    ],
+)
+def test_an_error_in_split_data_names_the_users_row(reader):
+    with pytest.raises(dsgd.UserError, match=rf"train, (example|row) {MARKED}:"):
+        reader().load()
+
+
+def test_an_error_in_a_lazy_split_names_the_users_row():
+    with pytest.raises(dsgd.UserError, match=f"of a subset, {MARKED} of its data set"):
+        source_of((BROKEN, Y), LAZY).load().train.x[:]
+
+
+def test_an_error_in_a_shuffled_loader_names_no_row():
+    loader = sampled(TensorDataset(torch.tensor(BROKEN), torch.tensor(Y)))
+    with pytest.raises(dsgd.UserError, match="train, the sampler's draw"):
+        from_torch(loader, TEST)
+
+
+def three(split):
+    return {"train": split(ROWS[:40]), "validation": split(ROWS[[40, 41, 43]]), "test": split(ROWS[50:])}
+
+
+def images(rows):
+    from PIL import Image
+
+    return hub({"image": [Image.new("L", (2, 1), int(row)) for row in rows], "label": NAMES[Y[rows]].tolist()})
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        lambda: source_of(three(lambda rows: Subset(ALL, rows))),
+        lambda: source_of((*three(lambda rows: Subset(ALL, rows)).values(),)),
+        lambda: from_hugging_face(three(frame), x="x"),
+        lambda: from_hugging_face(three(texts)),
+        real("a mapping", lambda: source_of(three(lambda rows: hub(frame(rows)).with_format("torch")))),
+        real("texts", lambda: from_hugging_face(three(lambda rows: hub(texts(rows))))),
+        real("a folder", lambda: saved(**three(lambda rows: hub(frame(rows))))),
+        real("images", lambda: saved(None, **three(images))),
+    ],
+)
+def test_a_declared_validation_split_is_used(reader):
+    data = reader().load()
+    first = [split.x.reshape(len(split), -1)[:, 0] for split in (data.train, data.validation)]
+    # Images are standardised, by one linear map for all splits.
+    assert (first[1] - first[0][0]) / (first[0][1] - first[0][0]) == pytest.approx([40, 41, 43], abs=0.01)
+    assert data.validation.y.tolist() == Y[[40, 41, 43]].tolist()
+
+
+def test_a_validation_split_chooses_the_best_model_and_is_not_in_the_hash():
+    splits = three(frame)
+    source = from_hugging_face(splits, x="x")
+    assert dsgd.train(run_on(source, keep_best="validation_loss_mean_model")).best_step is not None
+    assert from_hugging_face(splits, x="x", test="validation").load().validation is None
+    splits["validation"]["label"] = ["?"] * 3
+    with pytest.warns(UserWarning, match="dsgd ignores the split 'validation'"):
+        assert from_hugging_face(splits, x="x").sha256 == source.sha256
+
+
+@pytest.mark.parametrize("kind", [readers.Regression, partial(readers.EmergingClasses, base=2, order=1)])
+def test_a_derived_task_treats_the_validation_split_as_the_test_split(kind):
+    source = source_of((ALL, TEST, TEST))
+    data = kind(source).load()
+    assert np.array_equal(data.validation.x, data.test.x)
+    assert np.array_equal(data.validation.y, data.test.y)
+    noisy = readers.InputNoise(source, 100.0).load()
+    assert (noisy.validation.x - X[:6]).std() > 30
+
+
+def test_a_float_column_is_a_regression():
+    columns = {"x": X.tolist(), "label": (ROWS / 7).tolist()}
+    assert from_hugging_face({"train": columns, "test": columns}, x="x").load().targets == "numbers"
+    columns["label"] = [1.5, *ROWS[1:]]
+    with pytest.raises(dsgd.UserError, match=r"row 0: got 1\.5 in column 'label'.*labels='numbers'"):
+        from_hugging_face({"train": columns, "test": columns}, x="x")
+
+
+@pytest.mark.thorough
+def test_skipped_image_files_cause_a_warning(monkeypatch):
+    datasets, image = pytest.importorskip("datasets"), pytest.importorskip("PIL.Image")
+    for row in ROWS[:20]:
+        file = Path("pictures", NAMES[row % 2], f"{'train' if row < 8 else 'car'}_{row}.png")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        image.new("L", (2, 2), int(row)).save(file)
+    monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", Path("cache").absolute())
+    with pytest.warns(UserWarning, match="only 8 of the 20 image files"):
+        readers.HuggingFace("pictures").load()
+
+
+class ClassLabel:
+    def __init__(self, names):
+        self.names = names
+
+
+class Encoded(list):
+    """A stand-in for a Hugging Face data set that numbers the classes that it has."""
+
+    def __init__(self, columns):
+        names = sorted({*columns["label"]})
+        self.features = {"label": ClassLabel(names)}
+        super().__init__({"x": x, "label": names.index(name)} for x, name in zip(*columns.values(), strict=True))
+
+
+def torch_hub(columns):
+    return hub(columns).with_format("torch")
+
+
+def class_names(data, split):
+    return np.array(data.description.classes)[split.y].tolist(), NAMES[Y[split.x[:, 0].astype(int)]].tolist()
+
+
+@pytest.mark.parametrize("encoded", [Encoded, real("datasets", torch_hub)])
+def test_classes_are_matched_by_name(encoded):
+    ants, others = encoded(frame(ROWS[Y == 0])), encoded(frame(ROWS[Y > 0]))
+    with pytest.warns(UserWarning, match=r"trains\[1\]: got a ClassLabel with other names"):
+        data = per_replica([others, ants], sampled(Subset(others, range(9, 0, -1)), range(8))).load()
+    assert data.description.classes == ("bee", "cat", "ant")
+    for split in (data.train, data.test):
+        np.testing.assert_array_equal(*class_names(data, split))
+    with pytest.raises(dsgd.UserError, match="lazy: got True; expected False for data sets whose ClassLabel names"):
+        from_torch(encoded(frame()), others, lazy=True)
+    # A test split that has none of the names calls the same classes by other words.
+    assert from_torch(others, ants).load().test.y.max() == 0
+
+
+@pytest.mark.thorough
+def test_the_readers_of_hugging_face_match_classes_by_name():
+    splits = {"train": hub(frame()), "test": hub(frame(ROWS[Y > 0]))}
+    for source in (from_hugging_face(splits, x="x"), saved(**splits)):
+        np.testing.assert_array_equal(*class_names(source.load(), source.load().test))
+
+    shuffled = pytest.importorskip("datasets").ClassLabel(names=["cat", "bee", "ant"])
+    test = splits["train"].map(lambda row: {"label": 2 - row["label"]}).cast_column("label", shuffled)
+    by_hand = test.with_transform(lambda rows: rows | {"label": [2 - label for label in rows["label"]]})
+    for same in (test, by_hand):
+        assert from_torch(splits["train"], same).load().test.y.tolist() == Y.tolist()

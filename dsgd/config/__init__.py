@@ -31,6 +31,7 @@ from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.lost_values import warn_of_overrides
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate
+from dsgd.training.settings.parameters import with_preset_components
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
 from dsgd.training.settings.registry import PARTS
@@ -118,6 +119,7 @@ def read(given: Mapping[str, Any], stem: str | None = None) -> Config:
 def changes(settings: Any, overrides: Sequence[str]) -> dict[str, Any]:
     """Return the fields of a study's settings that `a=b` overrides change. Raise ConfigError for wrong ones."""
     given, problems = with_overrides({}, overrides)
+    given = with_preset_components(settings, given)
     names = [f.name for f in fields(settings)]
     untouched = [name for name in names if name not in given]
     values, more = attempted(knob_readers(type(settings), given, "", {}, untouched, names))

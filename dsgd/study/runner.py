@@ -127,7 +127,7 @@ def conduct(
         progress: Called at the start and after each run with the number of finished runs, their total, the last label,
             and the seconds left (None: not known yet).
         workers: The number of processes that train at the same time.
-        changes: Replace fields of the preset's settings.
+        changes: Replace fields of the preset's settings. A key such as "data.train_size" changes one parameter.
         words: The same changes as on the command line. With "task.download=true", missing data are downloaded.
         where: The overrides for the backend. They are stored with `words` for the command that continues the study.
         tell: Receives a message when the seeds are doubled.
@@ -194,11 +194,13 @@ class StudyJob:
         from dsgd import config
         from dsgd.config.download import split_study_download
         from dsgd.data.download import may_download, with_download
+        from dsgd.training.settings.parameters import with_preset_components
 
         preset, settings = settings_of(study, preset, seed)
         download, words = split_study_download(settings, words)
         if changes is None:
             changes = config.changes(settings, words)
+        changes = with_preset_components(settings, changes)
         known = [field.name for field in fields(settings)]
         if unknown := [name for name in changes if name not in known]:
             raise bad_value("changes", unknown[0], f"one of {', '.join(known)}")
@@ -225,7 +227,8 @@ class StudyJob:
     def describe(self) -> dict[str, Any]:
         own = next((plugin.file for plugin in plugins.carried() if plugin.name == self.study.__name__), "")
         name = own or (study_name(self.study) if study_name(self.study) in study_files() else "")
-        return {"study": name, "preset": self.preset, "seed": self.settings.seed, "words": self.words}
+        description = {"study": name, "preset": self.preset, "seed": self.settings.seed, "words": self.words}
+        return description | {"keeps_components": True}
 
     @classmethod
     def restore(cls, description: Mapping[str, Any]) -> StudyJob | None:
@@ -234,7 +237,10 @@ class StudyJob:
         study = find_study(name) if name in study_files() else loaded.get(Path(name).name)
         if study is None or description["words"] is None:
             return None
-        return cls.of(study, description["preset"], description["seed"], description["words"])
+        words = description["words"]
+        if not description.get("keeps_components"):
+            words = [*words, *_default_components(settings_of(study, description["preset"])[1], words)]
+        return cls.of(study, description["preset"], description["seed"], words)
 
     def conduct(self, trainer: Trainer) -> dict[str, Any]:
         folder = trainer.kept.folder
@@ -245,6 +251,21 @@ class StudyJob:
             return _in_two_looks(self, trainer)
         finally:
             portable.pack(folder)
+
+
+def _default_components(settings: Any, words: Sequence[str]) -> list[str]:
+    """Return words that name the fields' defaults, to which dsgd 0.6 and earlier gave parameters without a name."""
+    from dsgd.config.overrides import with_overrides
+    from dsgd.training.settings.parts import default_of
+    from dsgd.training.settings.registry import PARTS
+
+    overrides, _ = with_overrides({}, words)
+    names = []
+    for field in fields(settings):
+        value, default = overrides.get(field.name), type(default_of(field))
+        if isinstance(value, Mapping) and "name" not in value and default in PARTS:
+            names.append(f"{field.name}.name={PARTS[default]}")
+    return names
 
 
 def _in_two_looks(job: StudyJob, trainer: Trainer) -> dict[str, Any]:

@@ -1,10 +1,13 @@
 """The settings of a study are changed in words by their types, and what no word can change is refused in one."""
 
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import pytest
 
 from dsgd.config import ConfigError, changes
+from dsgd.data import Cifar10, DataSource, Digits, LabelNoise
+from dsgd.study.runner import StudyJob, find_study
 from dsgd.training.recipe.learning_rates import Constant, Multistep
 
 NOT_IN_WORDS = (
@@ -49,6 +52,42 @@ def test_a_setting_of_a_study_is_read_by_its_type(word, expected):
         assert error.value.problems == expected.problems
     else:
         assert changes(StudySettings(), [word]) == expected
+
+
+@dataclass(frozen=True)
+class Preset:
+    seeds: int = 1
+    seed: int = 0
+    data: DataSource = field(default_factory=Digits)
+
+
+NOISY = LabelNoise(Digits(200, 40), 0.25)
+
+
+@pytest.mark.parametrize(
+    ("preset", "key", "value", "expected"),
+    [
+        (Cifar10(), "data.train_size", 500, Cifar10(500)),
+        (Cifar10(), "data", {"train_size": 500}, Cifar10(500)),
+        (Digits(200, 40), "data.train_size", 100, Digits(100, 40)),
+        (NOISY, "data.source.train_size", 100, LabelNoise(Digits(100, 40), 0.25)),
+        (NOISY, "data.source", "cifar10", LabelNoise(Cifar10(), 0.25)),
+    ],
+)
+def test_a_parameter_changes_the_component_of_the_preset(preset, key, value, expected):
+    study = SimpleNamespace(presets={"paper": Preset(data=preset)})
+    assert StudyJob.of(study, None, None, [f"{key}={value}"]).settings.data == expected
+    assert StudyJob.of(study, None, None, [], {key: value}).settings.data == expected
+    assert StudyJob.of(study, None, None, ["data=digits", "data.test_size=9"]).settings.data == Digits(test_size=9)
+
+
+@pytest.mark.parametrize("word", ["data.train_size=500", "data={train_size: 500}"])
+def test_a_study_resumes_with_the_data_that_it_began_with(word, monkeypatch):
+    monkeypatch.setattr("dsgd.training.provenance.plugins.carried", tuple)  # those of other tests
+    job = StudyJob.of(find_study("global_merging"), "paper", None, [word])
+    assert StudyJob.restore(job.describe()).settings.data == Cifar10(500)
+    old_job = StudyJob.restore({"study": "global_merging", "preset": "paper", "seed": 0, "words": [word]})  # of 0.6.0
+    assert old_job.settings.data == StudyJob.restore(old_job.describe()).settings.data == Digits(500)
 
 
 def test_a_setting_that_no_word_can_change_is_refused_in_one(dsgd_command, tmp_path):

@@ -13,8 +13,9 @@ from dsgd.models.own import Own as OwnModel
 from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.recipe.torch_optim import OwnOptimizer
 from dsgd.training.recipe.torch_scheduler import OwnScheduler
+from dsgd.training.settings.dotted_keys import with_value
 from dsgd.training.settings.early_stopping import EarlyStopping
-from dsgd.training.settings.parts import PLAIN, default_of
+from dsgd.training.settings.parts import PLAIN, default_of, part
 from dsgd.training.settings.problems import refuse_key
 from dsgd.training.settings.registry import PARTS, name_of
 from dsgd.training.settings.user_arguments import BoundLoss, BoundModel
@@ -87,6 +88,18 @@ def change_part(old: Any, given: Any, path: str) -> Any:
         mapping[key] = change_part(inner, value, f"{path}.{key}")
     is_users = not isinstance(mapping.get("name"), PLAIN)
     return _change_object(mapping["name"], without(mapping, "name"), path) if is_users else mapping
+
+
+def with_preset_components(preset: Any, changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return changes of a study's preset, in which parameters without a name have become its changed component."""
+    nested = {key: value for key, value in changes.items() if "." not in key}
+    for path in sorted(changes.keys() - nested.keys()):
+        nested = with_value(nested, path.split("."), changes[path])
+    for key, value in nested.items():
+        component = getattr(preset, key, None)
+        if isinstance(value, Mapping) and "name" not in value and not isinstance(component, PLAIN):
+            nested[key] = part({name_of(component): type(component)}, None, change_part(component, value, key), key)
+    return nested
 
 
 def _merge(old: Any, new: Any) -> Any:

@@ -228,7 +228,7 @@ def test_divergence_is_named_though_nothing_is_measured(small):
         ({"steps": 0}, "steps: "),
         ({"batch_size": "half"}, "batch_size: "),
         ({"gradient_noise": -1}, "gradient_noise: "),
-        ({"algorithm": "centralized", "local_steps": 2}, "local_steps: "),
+        ({"algorithm": "centralized", "gossip": {"name": "partial", "share": 0.5}}, "gossip: "),
         ({"algorithm": "centralized", "gossip": Repeated(2)}, "gossip: "),
         ({"optimizer": Sgd}, "optimizer: "),
         ({"loss": 0}, "loss: "),

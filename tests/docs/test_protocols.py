@@ -46,6 +46,9 @@ def test_an_example_file_trains(archive_server, file):
     assert (run.algorithm, run.optimizer) == (as_written.algorithm, as_written.optimizer)
     first, *_, last = dsgd.train(run).history
     assert last["test_loss_mean_model"] != first["test_loss_mean_model"]
+    if run.rounds:
+        baseline = dsgd.train(run, algorithm="centralized").history[-1]
+        assert (baseline["step"], baseline["lr"], baseline["consensus_distance"]) == (last["step"], last["lr"], 0)
 
 
 @pytest.mark.parametrize(

@@ -122,6 +122,7 @@ def counted_interval(run: Any, usual: int) -> int:
         interval = min(interval, usual)
     # Inside a communication round the replicas drift apart, and the curves would zigzag.
     length: int = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
+    length = max(length, run.local_steps)  # centralized training is evaluated at the same steps
     if length > run.steps:
         return interval
     return max(1, interval // length) * length

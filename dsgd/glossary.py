@@ -49,6 +49,9 @@ def closest(word: str, names: Iterable[str]) -> str | None:
     """Return the name of which the word is a misspelling, if there is one. Merely similar words do not count."""
     word = word[:60].lower()
     for name in difflib.get_close_matches(word, list(names)):
+        numbers = [re.findall(r"\d+", spelling) for spelling in (word, name)]
+        if all(numbers) and numbers[0] != numbers[1]:  # resnet34 is not resnet32
+            continue
         least = 0.65 if word[:2] == name[:2] != "--" and abs(len(word) - len(name)) < 2 else 0.8
         if sorted(word) == sorted(name) or difflib.SequenceMatcher(None, word, name).ratio() >= least:
             return name

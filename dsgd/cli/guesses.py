@@ -1,4 +1,7 @@
-"""Correct a command that failed: its name, its options, Hydra's syntax and the settings. Nothing is run."""
+"""Correct the spelling of a command that failed: its name, its options, Hydra's syntax and the settings.
+
+Nothing is run. No argument is added or dropped, and one that has no correction stays as it was typed.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +10,9 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from glob import glob
 from inspect import signature
 from pathlib import Path
 from typing import Any
-
-import numpy as np
 
 from dsgd.backends import BACKENDS
 from dsgd.cli.info.list import TABLES
@@ -30,8 +30,6 @@ TRAINING = ("run", "tune", "equivalence")  # the commands that take a configurat
 KEYS = (*signature(Run).parameters, *BESIDE_RUN)
 SETTING = r"[+~]*[A-Za-z][-\w./]*=.*"
 OPTION = r"--?[A-Za-z].*"
-SAM = r"(?<!\S)(dsgd |--[-\w]+ |[-\w.]+=|--)?(\w+,)*sam(,\w+)*(?!\S)"  # an argument with sam among its values
-SELECTS = {"plot": "--hue", "table": "--rows"}  # the options that select runs by a setting
 SCALARS = (
     "lr",
     "n",
@@ -48,7 +46,7 @@ COLUMNS = ("--x", "--y", "--maximize", "--minimize")  # the options whose value 
 
 
 def hint_lines(root: Any, typed: Sequence[str], error: str = "") -> list[str]:
-    """Return the corrected command and notes on it; nothing if there is no correction.
+    """Return the corrected command, if there is one, and the notes on it that the error lacks.
 
     Args:
         root: Click's group of commands.
@@ -60,26 +58,28 @@ def hint_lines(root: Any, typed: Sequence[str], error: str = "") -> list[str]:
     commands = {**root.commands, "topology show": root.commands["topology"].commands["show"]}
     del commands["topology"]
     name, words, note = _command(commands, list(typed))
-    notes = [note]
+    notes, problems = [note], list[str]()
     if {"-h", "--help"} & {*words}:
         words = ["--help"]
     elif name in commands:
         arguments = Arguments(name, commands[name], words, error)
-        words, notes = arguments.words(), [note, *arguments.notes]
-        if name == "run" and "--resume" in words:
-            name, words = "resume", _resumed(words, _options(commands["resume"]))
-            notes = ["dsgd resume takes the other settings from the folder."] if arguments.guessed else []
+        words = arguments.words()
+        notes, problems = [note, *arguments.notes], [f"Still wrong: {problem}" for problem in arguments.problems]
     corrected = [*name.split(), *words]
-    if _pieces(corrected) == _pieces(typed) or any(len(word) > LONGEST_SENTENCE for word in corrected):
+    if any(len(word) > LONGEST_SENTENCE for word in corrected):
         return []
-    lines = (f"Did you mean: {shlex.join(['dsgd', *corrected])}", *map(cut, dict.fromkeys(notes)))
-    return [one_line(line) for line in lines if line]
+    notes = [cut(note) for note in dict.fromkeys(notes) if note.removesuffix(".") not in error]
+    if _pieces(corrected) == _pieces(typed):
+        return [one_line(note) for note in notes]
+    notes = [note for note in notes if note.removesuffix(".") not in " ".join(problems)]
+    lines = (f"Did you mean: {shlex.join(['dsgd', *corrected])}", *notes, *map(cut, problems))
+    return [one_line(line) for line in lines]
 
 
 def _pieces(words: Sequence[str]) -> list[str]:
     """Return what a command says, regardless of order and of settings that later ones override."""
     last = {word.partition("=")[0] if re.fullmatch(SETTING, word) else index: word for index, word in enumerate(words)}
-    return sorted(piece for word in last.values() for piece in word.split("="))
+    return sorted(piece for word in last.values() for piece in re.split("[=,]", word))
 
 
 def _command(commands: Mapping[str, Any], typed: list[str]) -> tuple[str, list[str], str]:
@@ -87,10 +87,6 @@ def _command(commands: Mapping[str, Any], typed: list[str]) -> tuple[str, list[s
     first, *rest = typed
     if first == "help":
         return _command(commands, rest)[0] if rest else "", ["--help"], ""
-    if first == "compare" and not any("/" in word or os.path.exists(word) for word in rest[:1]):
-        others, has_sam = re.subn(SAM, "", shlex.join(rest))
-        if has_sam or (rest and re.fullmatch(SETTING, rest[0])):
-            return "equivalence" if has_sam else "run", shlex.split(others), ""
     if first in commands:
         return first, rest, ""
     listed = [re.sub(r"^-*list[-_]", "", word) for word in typed if word not in ("list", "ls", "--list")]
@@ -146,7 +142,8 @@ class Arguments:
         self.trains = name in (*TRAINING, "resume")
         self.positional, self.flags, self.notes = list[str](), list[str](), list[str]()
         self.guessed: dict[str, str] = {}
-        self.default_out = "figure.pdf" if name == "plot" and self.options["--out"].required else ""
+        self.as_typed: dict[str, list[str]] = {}  # the words of each guessed setting
+        self.problems: list[str] = []  # of the corrected command
         for word, value in _split(list(typed), self.options):
             key = word.lstrip("-+").replace("-", "_") if word.startswith("-") else word.lstrip("+")
             if not word:
@@ -155,6 +152,7 @@ class Arguments:
                 self.positional[:0] = [value if Path(value).suffix else f"{value}.yaml"] if value else []
             elif self.trains and self._is_setting(word, key, value):
                 self.guessed[key] = _plain_values(value) or "true"
+                self.as_typed[key] = _as_typed(word, value)
             elif word in self.options:
                 self._add_option(word, value, guessed=False)
             elif name == "study" and not word.startswith("-"):  # each study has settings of its own
@@ -166,10 +164,8 @@ class Arguments:
         """Return the option of this command that a word stands for."""
         if own := same_word(key, self.options):
             return Row(key, own if self.options[own].is_flag else f"{own} {{}}")
-        # "" is a row with only a note. Those, and the file formats, concern the commands that read results.
-        known = (*self.options, "--resume" if self.trains else "")
-        rows = [row for row in rows_for("options", key) if not (self.trains and "results." in row.ours)]
-        return next((row for row in rows if row.ours.partition(" ")[0] in known), None)
+        known = (*self.options, "")  # "" is a row with only a note
+        return next((row for row in rows_for("options", key) if row.ours.partition(" ")[0] in known), None)
 
     def _is_setting(self, word: str, key: str, value: str) -> bool:
         if word in self.options:
@@ -177,36 +173,27 @@ class Arguments:
         if key in KEYS or same_word(key, ["data", "device", "model", "workers"]):  # options have these names too
             return True
         is_misspelled = word.startswith("--") and closest(word, self.options) and not rows_for("settings", key)
-        return not (self._row(key) or is_misspelled)
+        row = self._row(key)
+        is_option = row is not None and (row.ours or not rows_for("settings", key))
+        return not (is_option or is_misspelled)
 
     def _guess_option(self, word: str, key: str, value: str) -> None:
-        if key == "format" and f"--{value}" in self.options:  # --format pdf
-            key, value = value, {"pdf": "results.pdf", "json": ""}.get(value, "results")
-        if row := self._row(key):
-            self._apply(row, value)
-        elif self.command == "list":
-            self.positional.append(value or key)
-        elif self.command in SELECTS and value and (key.partition(".")[0] in KEYS or rows_for("settings", key)):
-            self.flags += [SELECTS[self.command], f"{key}={value}"]
-        elif close := closest(word, self.options):
-            self._add_option(close, value)
-        else:
-            self.flags.append(f"{word}={value}" if value else word)
-            self.notes.append(f"Still wrong: {word}; see dsgd {self.command} --help.")
-
-    def _apply(self, row: Row, value: str) -> None:
-        """Add the option of a row of the glossary."""
-        self.notes.append(row.note)
-        option, _, template = row.ours.partition(" ")
-        if "{}" not in template and os.path.isdir(value):  # a switch before the folder: --latex runs/a
+        row = self._row(key)
+        option, _, template = row.ours.partition(" ") if row else ("", "", "")
+        if row:
+            self.notes.append(row.note)
+        if option and template != "{}" and os.path.isdir(value):  # a switch before the folder: --log-y runs/a
             self.positional.append(value)
             value = ""
-        if template.startswith("results."):  # a format: --format latex, --csv, or --csv mine.csv
-            ending = {"latex": "tex", "markdown": "md"}.get(value, value)
-            self.default_out = value if Path(value).suffix else template.replace("{}", ending)
-        elif option:
-            is_loss = option == "--maximize" and "loss" in value
-            self._add_option("--minimize" if is_loss else option, template.replace("{}", value))
+        if option and (template == "{}" or not value):
+            self._add_option(option, template.replace("{}", value))
+        elif self.command == "list":
+            self.positional.append(value or key)
+        elif not row and (close := closest(word, self.options)):
+            self._add_option(close, value)
+        else:
+            self.flags += _as_typed(word, value)
+            self.problems.append(f"{word}; see dsgd {self.command} --help.")
 
     def _add_option(self, option: str, value: str, guessed: bool = True) -> None:
         """Add an option and correct its value."""
@@ -223,91 +210,81 @@ class Arguments:
 
     def words(self) -> list[str]:
         """Return the corrected arguments."""
-        if self.default_out and "--out" not in self.flags:
-            self.flags += ["--out", self.default_out]
         if self.trains:
-            files = [file for word in self.positional if (file := self._file(word))]
-            return _with_settings(self.command, files, self.guessed, self.flags, self.notes)
+            return self._with_settings([word for word in self.positional if not self._takes_word(word)])
         first = self.positional[0] if self.positional else ""
         if first and self.command == "list" and first != "topologies":
             self.positional[0] = _table(first)
         if first and self.command == "topology show" and "--plugin" not in self.flags:
-            found = Translation({"topology": first})
-            self.positional[0] = first if found.notes else found.settings.get("topology", first)
+            self.positional[0] = Translation({"topology": first}).settings["topology"]
         return [*self.positional, *self.flags]
 
-    def _file(self, word: str) -> str | None:
-        """Return the path that a positional argument of a training command stands for, or else add it as a setting."""
-        if self.command == "equivalence" and (runs := sorted(glob("runs/*/config.yaml", root_dir=word))):
-            self.notes.append(f"dsgd equivalence takes one run of a sweep; dsgd runs {shlex.quote(word)} lists them.")
-            return str(Path(word, runs[-1]).parent)
-        if self.command in ("run", "tune") and os.path.isfile(config := os.path.join(word, "config.yaml")):
-            return config
+    def _takes_word(self, word: str) -> bool:
+        """Add a positional argument of a training command as the option or setting that it names, if there is one."""
         if self.command == "resume" or os.path.exists(word):
-            return word
+            return False
         if re.fullmatch(r"~[\w.]+", word):
             self.notes.append(f"To remove {word[1:]}, delete it from the configuration file or set its default.")
         elif self.command == "tune" and word in KEYS:
             self.flags += ["--search", word]
+            return True
         elif any(word in TABLES[table] for table in ("tasks", "graphs", "models", "algorithms")):
             self.guessed = {word: "true", **self.guessed}  # the same as a switch such as --ring
-        else:
-            return word
-        return None
+            self.as_typed[word] = [word]
+            return True
+        return False
+
+    def _with_settings(self, files: list[str]) -> list[str]:
+        """Return the arguments of a command that trains, and note the problems that remain."""
+        content: dict[str, Any] = {}
+        with suppress(ConfigError, OSError):  # the command's own error says why
+            content = content_of(Path(files[0], "config.yaml" if os.path.isdir(files[0]) else "")) if files else {}
+        base = {key: str(value) for key, value in flattened(content).items()}
+        base |= {key: "own.py:" for option, key in SETTINGS.items() if f"--{option}" in self.flags}
+        has_plugins = "--plugin" in self.flags or "plugins" in base
+        translation = Translation(self.guessed, KEYS, {"backend": BACKENDS}, base, has_plugins)
+        self.notes += translation.notes
+        words, overrides = [*files], []
+        for key, value in translation.settings.items():
+            if key in (*SCALARS, "topology", "algorithm") and re.fullmatch(r"\[[-\w., ]+\]", value):  # for a sweep
+                value = value[1:-1].replace(" ", "")
+            if key.startswith("-"):
+                words += [key, value]
+                continue
+            words += self.as_typed[key] if key in translation.unknown else [f"{key}={value}"]
+            overrides.append(f"{key}={value}")
+        words += self.flags
+        # Checking a command with the user's own code would run that code.
+        has_code = bool({"--plugin", "--model", "--data", "--loss"} & {*words})
+        if self.command in TRAINING and (content or not files) and not has_code:
+            self.problems += _problems(content, overrides)
+        return words
+
+
+def _as_typed(word: str, value: str) -> list[str]:
+    """Return the words of an option or a setting."""
+    if not value:
+        return [word]
+    return [word, value] if word.startswith("-") else [f"{word}={value}"]
 
 
 def _plain_values(value: str) -> str:
-    """Write Hydra's `range(3)`, `choice(a,b)` and `interval(a,b)` as values between commas."""
+    """Write Hydra's `range(3)` and `choice(a,b)` as values between commas."""
     name, _, inside = value.removesuffix(")").partition("(")
     with suppress(ValueError, TypeError, OverflowError):
-        if name in ("interval", "uniform", "loguniform", "log_uniform"):
-            low, high = sorted(map(float, inside.split(",")))
-            return ",".join(f"{one:.2g}" for one in (np.geomspace if low > 0 else np.linspace)(low, high, 4))
         if name == "range" and 0 < len(numbers := range(*map(int, inside.split(",")))) <= MOST_RUNS:
             return ",".join(map(str, numbers))
     return inside if name == "choice" and inside else value
 
 
-def _with_settings(
-    command: str, files: list[str], guessed: dict[str, str], flags: list[str], notes: list[str]
-) -> list[str]:
-    """Return the arguments of a command that trains, and note the problems that remain."""
-    content: dict[str, Any] = {}
-    with suppress(ConfigError, OSError):  # the command's own error says why
-        content = content_of(Path(files[0], "config.yaml" if os.path.isdir(files[0]) else "")) if files else {}
-    base = {key: str(value) for key, value in flattened(content).items()}
-    base |= {key: "own.py:" for option, key in SETTINGS.items() if f"--{option}" in flags}
-    found = Translation(guessed, KEYS, {"backend": BACKENDS}, base, "--plugin" in flags or "plugins" in base)
-    if files and not content and guessed.items() <= found.settings.items():
-        found.settings = dict(guessed)  # the file that cannot be read may choose the components
-    if not (files or "task" in base or {"task", "task.name", "--data"} & {*found.settings}) and command in TRAINING:
-        found.settings = {"task": "digits", **found.settings}
-    if found.settings != guessed and "task" in found.settings and found.settings.get("gradient") in ("dp_sgd", "decor"):
-        found.settings |= {} if "partition" in str(found.settings) else {"task.partition": "shards"}  # iid is refused
-    for key in {*SCALARS, "topology", "algorithm"} & {*found.settings}:
-        if re.fullmatch(r"\[[-\w., ]+\]", found.settings[key]):  # a list for a sweep
-            found.settings[key] = found.settings[key][1:-1].replace(" ", "")
-    if command == "tune" and not any(re.search(r"\d,", one) for key, one in found.settings.items() if key != "seed"):
-        found.settings |= {"lr": "0.03,0.1,0.3"} if "--search" not in flags or "lr" in flags else {}
-    notes += found.notes
-    words = [*files, *found.words(), *flags]
-    # Checking a command with the user's own code would run that code.
-    if command in TRAINING and (content or not files) and not {"--plugin", "--model", "--data", "--loss"} & {*words}:
-        try:
-            sweep = read_sweep([f"{key}={value}" for key, value in found.settings.items() if key[0] != "-"])
-            choices = list(sweep.choices())
-            for choice in (choices[0], choices[-1]):
-                with filtered_warnings("ignore"):
-                    read(with_overrides(content, sweep.overrides(choice))[0])
-        except ValueError as error:
-            notes += [f"Still wrong: {problem}" for problem in str(error).splitlines()]
-    return words
-
-
-def _resumed(words: list[str], options: Mapping[str, Any]) -> list[str]:
-    """Return the arguments of `dsgd resume`, which has these options, for those of `dsgd run --resume`."""
-    pairs = list(_split(list(words), options))
-    folders = [value for option in ("--resume", "--out") for name, value in pairs if name == option]
-    settings = [word for word in words if re.match(r"(steps|epochs|rounds|seconds|backend[\w.]*)=", word)]
-    flags = [word for pair in pairs if pair[0] in options for word in pair if word]
-    return [next((one for one in folders if one.lower() not in ("", "true")), "RUN_DIR"), *settings, *flags]
+def _problems(content: Mapping[str, Any], overrides: Sequence[str]) -> list[str]:
+    """Return the problems of the first and the last run of a command."""
+    try:
+        sweep = read_sweep(overrides)
+        choices = list(sweep.choices())
+        for choice in (choices[0], choices[-1]):
+            with filtered_warnings("ignore"):
+                read(with_overrides(content, sweep.overrides(choice))[0])
+    except ValueError as error:
+        return str(error).splitlines()
+    return []

@@ -3,6 +3,7 @@
 import random
 import re
 import shlex
+import traceback
 from importlib.util import find_spec
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,70 +16,53 @@ from torch.utils.data import TensorDataset
 
 import dsgd
 import topologies
+from dsgd.backends import BACKENDS
 from dsgd.cli import app
-from dsgd.cli.guesses import hint_lines
+from dsgd.cli.guesses import KEYS, hint_lines
 from dsgd.glossary import sections
+from dsgd.training.settings.guesses import Translation
 
 ROOT = Path(__file__).parents[2]
 GROUP = typer.main.get_command(app)
 
 SETTINGS = """
-task.partition=non_iid -> task.partition=dirichlet
+task.partition=pathological -> task.partition=by_label
 nodes=8 -> n=8
 --num-clients 8 -> n=8
-alpha=0.1 -> task.partition=dirichlet task.partition.alpha=0.1
-data.alpha=0.1,1 data.split=dirichlet -> task.partition=dirichlet task.partition.alpha=0.1,1
-algorithm=fedavg -> algorithm=adapt_then_combine topology=complete local_steps=5 all_reduce=true
+alpha=0.1,1 data.split=dirichlet -> task.partition.alpha=0.1,1 task.partition=dirichlet
 comm_round=3 tau=4 -> rounds=3 local_steps=4
-byzantine=2 -> attack=sign_flip attack.attackers=2
-attack.fraction=0.25 attack.type=label_flip n=8 -> attack=flipped_labels attack.attackers=2 n=8
-churn=0.2 -> links=participation links.probability=0.8
+attack.count=2 attack.type=label_flip n=8 -> attack.attackers=2 attack=flipped_labels n=8
 optimizer.lr=0.3 -> lr=0.3
 topology=erdos-renyi topology.p=0.5 -> topology=erdos_renyi topology.graph.p=0.5
 topology=k_regular k=4 -> topology=random_regular topology.graph.degree=4
 topology=small_world k=4 -> topology=watts_strogatz topology.graph.k=4
---topology ring,fully_connected --lr 0.1 0.3 --seeds 2 -> topology=ring,complete lr=0.1,0.3 seed=0,1
+--topology ring,fully_connected --lr 0.1 0.3 -> topology=ring,complete lr=0.1,0.3
 device=cpu logger=wandb -> --device cpu --track wandb
 --wandb -> --track wandb
--m seed=range(3) +steps=5 -> seed=0,1,2 steps=5
+seed=range(3) +steps=5 -> seed=0,1,2 steps=5
 model._target_=my.nets.Net model.width=3 -> --model my/nets.py:Net model.width=3
 model=model.py:Net -> --model model.py:Net
 --model cnn -> model=cnn
-optimizer=sam rho=0.1 -> gradient=sam gradient.rho=0.1
 trainer.max_epochs=3 modle=cnn -> epochs=3 model=cnn
-latency=50 -> network=wan network.latency=50ms
+network=wan latency_ms=50 -> network=wan network.latency=50ms
 --ray num_workers=4 -> backend=ray backend.actors=4
---mode ring --trainer.devices 2 -> topology=ring --device cuda
-clients_per_round=4 n=20 -> links=participation links.probability=0.2 n=20
-step_size=3 scheduler=step -> learning_rate=multistep 'learning_rate.milestone_epochs=[3]'
-compression=randk k=0.1 -> algorithm=choco algorithm.compressor=random_k algorithm.compressor.share=0.1
-optim=adamw adam_beta1=0.8 non_iid=false -> optimizer=adamw optimizer.beta1=0.8 task.partition=iid
-gradient=decor max_grad_norm=3 -> gradient=decor gradient.max_grad_norm=3 task.partition=shards
-epsilon=3 gradient=decor -> gradient=decor gradient.epsilon=3 task.partition=shards
-alpha=0.1 --epsilon 3 -> task.partition=dirichlet task.partition.alpha=0.1 gradient=dp_sgd gradient.epsilon=3
-noise_multiplier=2 clip=3 -> gradient=dp_sgd gradient.noise_multiplier=2 gradient.max_grad_norm=3 task.partition=shards
-algorithm=dp_sgd -> gradient=dp_sgd task.partition=shards
+algorithm=choco compression=randk -> algorithm=choco algorithm.compressor=random_k
+gradient=sam gradient.roh=0.1 -> gradient=sam gradient.rho=0.1
+epsilon=3 gradient=decor partition=shards -> gradient.epsilon=3 gradient=decor task.partition=shards
 optimizer=adamw optimizer.epsilon=0.1 max_grad_norm=3 -> optimizer=adamw optimizer.eps=0.1 clip_norm=3
-n=3 algorithm=diloco compressor=sign -> n=3 algorithm=compressed_diloco algorithm.compressor=sign
-overlap=true -> algorithm=overlapped_gossip topology.weights=lazy local_steps=5
 """
 COMMANDS = """
 train --dataset digits --algorithm dpsgd -> run task=digits algorithm=consensus
-sweep lr=[0.1,0.3] -o a -> run task=digits lr=0.1,0.3 --out a
-rum -> run task=digits
-run --resume a steps=50 -> resume a steps=50
-plot a --metric loss --group-by topology -> plot a --y train_loss --hue topology --out figure.pdf
-table a by=topology --format latex -> table a --rows topology --out results.tex
-tune param=lr -> tune task=digits lr=0.03,0.1,0.3 --search lr
+sweep task=digits lr=[0.1,0.3] -o a -> run task=digits lr=0.1,0.3 --out a
+rum digits -> run task=digits
+plot a --metric loss --group-by topology -> plot a --y train_loss --hue topology
+table a by=topology -> table a --rows topology
+tune task=digits lr=1,2 param=lr -> tune task=digits lr=1,2 --search lr
 list datasets -> list tasks
 list grafs -> list graphs
 topology rng --nodes 4 -> topology show ring -n 4
 help train -> run --help
 train --help -> run --help
-run --verbose my.yaml -> run my.yaml
-run --resume a --storage b -> resume a --storage b
-compare task=digits algorithm=dsgd,sam --out a -> equivalence task=digits --out a
-tune task=digits lr=1,2 --metric val_loss -> tune task=digits lr=1,2 --minimize test_loss
 """
 GUESSES = [[f"run task=digits {side}" for side in line.split(" -> ")] for line in SETTINGS.strip().splitlines()]
 GUESSES += [line.split(" -> ") for line in COMMANDS.strip().splitlines()]
@@ -103,6 +87,11 @@ def test_no_error_contradicts_the_corrected_command(dsgd_command, typed, wrong):
     assert wrong not in err
 
 
+def test_a_hint_keeps_the_options_that_it_cannot_correct():
+    hint = hint_lines(GROUP, ["train", "--tokens", "5", "--nodes", "4", "-m"])[0]
+    assert hint == "Did you mean: dsgd run --tokens 5 n=4 -m"
+
+
 def test_a_hint_names_what_it_cannot_correct(dsgd_command):
     first, second, *_ = dsgd_command("run", "task=digits", "nodes=4", "colour=blue")[2].splitlines()
     assert first.endswith("n=4 colour=blue")
@@ -118,7 +107,6 @@ def test_a_hint_names_what_it_cannot_correct(dsgd_command):
         "probe a --no-orders",
         "run missing.yaml gradient.rho=0.1",
         "run task=digits optimizer.alpha=0.9",
-        "run task=digits use_gpu=false",
     ],
 )
 def test_no_hint_changes_the_meaning(typed):
@@ -126,24 +114,35 @@ def test_no_hint_changes_the_meaning(typed):
 
 
 @pytest.mark.parametrize(
-    ("typed", "note"),
+    ("typed", "help_text"),
     [
-        ("drop_prob=0.1 online_prob=0.9", "links=participation is left out, since it conflicts with links=lossy."),
-        ("--early_stopping", "Still wrong: early_stopping: got True"),
-        ("clients_per_round=2 n=4,8", "Still wrong: links.probability: got 'FRACTION'"),
+        ("run task=digits tokens=5", "tokens: unknown key"),
+        ("run task=digits --tokens 5", "No such option: --tokens"),
+        ("run task=text task.file=a.txt", "expected one of domain, context"),
+        ("run task=digits --mu 0.1", "dsgd has no FedProx"),
+        ("run task=digits algorithm=fedprox", "dsgd does not have this method"),
+        ("run task=digits algorithm=fedavg", "FedAvg is algorithm=adapt_then_combine"),
+        ("run task=digits optimizer=sam", "gradient=sam"),
+        ("run task=digits alpha=0.1", "task.partition.alpha is a parameter of dirichlet"),
+        ("run task=digits churn=0.2", "links=participation"),
+        ("run task=digits seeds=2", "seed=0,1,2"),
+        ("run task=digits n=3 nodes=4", "nodes is another word for n"),
+        ("run task=digits model=resnet34", "expected one of"),
+        ("run task=digits network=wan network.latency=50", "such as '20 ms'"),
+        ("run task=digits lr=interval(0.1,1)", "expected"),
+        ("run task=digits --resume a", "dsgd resume FOLDER"),
+        ("run task=digits use_gpu=false", "--device takes"),
+        ("run n=4", "task: missing"),
+        ("tune task=digits seed=0,1", "such as lr=0.1,0.2,0.4"),
+        ("tune task=digits lr=1,2 --metric test_loss", "--minimize"),
+        ("table a --format latex", "--out results.tex"),
     ],
 )
-def test_no_guess_is_lost_silently(typed, note):
-    assert note in "\n".join(hint_lines(GROUP, ["run", *typed.split()]))
-
-
-def test_the_folder_of_a_sweep_leads_to_the_right_command(dsgd_command, tmp_path):
-    (run := tmp_path / "my sweep" / "runs" / "one").mkdir(parents=True)
-    (run / "config.yaml").write_text("task: digits")
-    first = dsgd_command("equivalence", str(tmp_path / "my sweep"))[2].splitlines()[0]
-    assert shlex.split(first)[-2:] == ["equivalence", str(run)]
-    assert hint_lines(GROUP, ["equivalence", str(run)]) == []
-    assert hint_lines(GROUP, ["sweep", "--resume", "a"]) == ["Did you mean: dsgd resume a"]
+def test_what_is_no_misspelling_gets_the_plain_error(dsgd_command, typed, help_text):
+    status, _, err = dsgd_command(*typed.split())
+    assert status == 2
+    assert "did you mean" not in err.lower()
+    assert help_text in err
 
 
 def test_a_failed_correction_does_not_hide_the_error(dsgd_command, monkeypatch):
@@ -155,7 +154,7 @@ def test_a_failed_correction_does_not_hide_the_error(dsgd_command, monkeypatch):
 def test_a_hint_keeps_the_components_of_the_file_and_runs_no_code(dsgd_command, tmp_path):
     (tmp_path / "my.yaml").write_text("task: digits\nattack: noise\ntopology: {n: 8}\n")
     (tmp_path / "net.py").write_text("open('ran', 'w').close()\n")
-    err = dsgd_command("run", "--config-name", "my", "byzantine=0.25", "model=net.py:Net")[2]
+    err = dsgd_command("run", "--config-name", "my", "attackers=2", "model=net.py:Net")[2]
     assert err.startswith("Did you mean: dsgd run my.yaml attack.attackers=2 --model net.py:Net\n")
     assert not (tmp_path / "ran").exists()
 
@@ -172,11 +171,13 @@ def test_no_command_of_the_manual_gets_a_correction():
 @pytest.mark.slow
 @pytest.mark.parametrize("section", ["settings", "values"])
 def test_the_glossary_names_only_settings_that_exist(section):
+    backends = {"backend": BACKENDS}
     for row in sections()[section]:
-        words = re.sub(r"\{\w*\}", "1", row.ours).split()
-        problems = "\n".join(hint_lines(GROUP, ["train", "task=digits", *words]))
-        assert ("Still wrong" if section == "values" else "unknown key") not in problems
-        assert all(word.partition("=")[0] in problems for word in words if word != "--data"), row
+        words = row.ours.replace("{}", "1").split()
+        assert len(words) <= 1 or words[0].startswith("--"), row
+        assert Translation(dict(word.split("=") for word in words if "=" in word), KEYS, backends).unknown == [], row
+        if section == "values" and "=" in row.ours:
+            assert "got '" not in "".join(hint_lines(GROUP, ["train", "task=digits", *words])), row
 
 
 @pytest.mark.slow
@@ -187,7 +188,7 @@ def test_no_words_break_the_correction():
     for _ in range(100):
         typed = [generator.choice([*GROUP.commands, *["run"] * 10, ""]), *generator.sample(words, 3)]
         lines = hint_lines(GROUP, typed)
-        assert not lines or lines[0].startswith("Did you mean: dsgd")
+        assert not any(line.startswith("Did you mean") for line in lines[1:])
 
 
 def test_a_parameter_of_a_replaced_component_is_not_lost_silently():
@@ -217,16 +218,16 @@ def names():
 @pytest.mark.parametrize(
     ("typed", "hint"),
     [
-        ("dsgd.train(net, train)", "dsgd.train(model=..., task=dsgd.data.from_torch(train, test))"),
-        ("dsgd.train(callbacks=[print], logger='wandb')", "dsgd.train(observers=[...], track=['wandb'])"),
+        ("dsgd.train(callbacks=[print], logger='wandb')", "dsgd.train(track=['wandb'], observers=[...])"),
         ("dsgd.train({'nodes': 4, 'momentum': 0.9})", "dsgd.train(n=4, optimizer={'momentum': 0.9})"),
-        ("dsgd.train(algorithm='fedavg')", "algorithm=adapt_then_combine topology=complete"),
-        ("dsgd.sweep(lr=[0.1, 0.3], seeds=2)", "dsgd.sweep(lr=[0.1, 0.3], seed=[0, 1], out='runs/sweep')"),
+        ("dsgd.train(nodes=4, tokens=5)", "dsgd.train(n=4, tokens=5)? "),
+        ("dsgd.train(algorithm='atc')", "adapt_then_combine"),
+        ("dsgd.sweep(nodes=[2, 3], task=(train, test))", "dsgd.sweep(n=[2, 3], task=(..., ...,))?"),
+        ("dsgd.sweep(nodes=2, topology=dsgd.named(a='ring'))", "dsgd.sweep(n=2, topology=...)?"),
         ("dsgd.equivalence(nodes=4, seeds=2)", "dsgd.equivalence(n=4, seeds=2)"),
-        ("dsgd.Run(optimizer='adam')", "dsgd.Run(optimizer={'name': 'adamw', 'weight_decay': 0})"),
-        ("dsgd.train(topology={'name': 'ring'}, device='cpu')", "dsgd.train(topology='ring', device='cpu')"),
+        ("dsgd.train(topology={'name': 'ring'}, device='cpu')", "topology=ring"),
         ("dsgd.train(nodes=4, device='cpu', out='a,b')", "dsgd.train(n=4, device='cpu', out='a,b')"),
-        ("dsgd.train('my.yaml', 'a')", "dsgd.train(dsgd.load_config('my.yaml'), out='a')"),
+        ("dsgd.train('my.yaml', out='a')", "dsgd.train(dsgd.load_config('my.yaml'), out='a')"),
         ("dsgd.train(dsgd.Run(), num_epochs=4)", "dsgd.train(run, epochs=4)?"),
         ("dsgd.Run().with_settings(topolgy='star')", "run.with_settings(topology='star')?"),
         ("dsgd.sweep({'momentum': [0, 0.9]}, 'a')", "dsgd.sweep(**{'optimizer.momentum': [0, 0.9]}, out='a')"),
@@ -240,6 +241,28 @@ def names():
 def test_a_wrong_call_names_the_right_one(names, typed, hint):
     with pytest.raises((TypeError, ValueError, AttributeError, ImportError), match=re.escape(f"did you mean {hint}")):
         exec(typed, names)
+
+
+@pytest.mark.parametrize(
+    ("typed", "help_text"),
+    [
+        ("dsgd.train(tokens=5)", "tokens is no setting of a run; help(dsgd.Run)"),
+        ("dsgd.Run(tokens=5)", "tokens is no setting of a run"),
+        ("dsgd.train(task={'name': 'text', 'file': 'a.txt'})", "expected one of domain, context"),
+        ("dsgd.tune(dsgd.named(a='ring'), lr=[1, 2])", "Pass each setting by its keyword"),
+        ("dsgd.tune(dsgd.named(a=dsgd.Run()), lr=[1, 2])", "Pass one Run"),
+        ("dsgd.tune(lr=[1, 2], metric='test_loss')", "--minimize"),
+        ("dsgd.train(net, train)", "such as model=, task="),
+        ("dsgd.train(train_loader=train, test_loader=test)", "task=(train, test)"),
+        ("dsgd.sweep(lr=[0.1, 0.3], seeds=2, out='a')", "seed=0,1,2"),
+        ("dsgd.sweep(lr=[0.1, 0.3])", "'out'"),
+        ("dsgd.Run(optimizer='adam')", "optimizer=adamw optimizer.weight_decay=0"),
+    ],
+)
+def test_a_call_that_is_no_misspelling_gets_the_plain_error(names, typed, help_text):
+    with pytest.raises((TypeError, ValueError), match=re.escape(help_text)) as error:
+        exec(typed, names)
+    assert "did you mean" not in "".join(traceback.format_exception_only(error.value))
 
 
 def test_a_function_as_a_callback_gets_a_remedy_that_works():
@@ -258,8 +281,8 @@ def test_train_takes_a_wrapped_run():
 
 def test_the_corrected_call_trains_what_was_meant(names):
     with pytest.raises(TypeError) as error:
-        dsgd.train(names["net"], names["train"], num_clients=3, alpha=5.0, rounds=2, bs=4)
-    run = eval(re.search(r"did you mean (.*)\?", str(error.value))[1].replace("...", "net"), names).run
+        dsgd.train(arch="linear", dataset="digits", num_clients=3, partition="lda", alpha=5.0, rounds=2, bs=4)
+    run = eval(re.search(r"did you mean (.*)\?", str(error.value))[1], names).run
     assert (run.n, run.task.partition, run.steps, run.batch_size) == (3, dsgd.data.Dirichlet(alpha=5.0), 2, 4)
 
 

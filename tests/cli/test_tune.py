@@ -75,7 +75,7 @@ def test_unsupported_and_diverging_arms_do_not_hide_the_others(dsgd_command, sco
 @pytest.mark.parametrize(
     ("words", "start"),
     [
-        ("seed=0,1", "Did you mean: dsgd tune"),
+        ("seed=0,1", "got nothing to tune"),
         ("n=4,8 batch_size=4,8", "--search"),
         ("lr=1,2 --search n", "--search"),
         ("lr=1,2 --validation 0", "--validation"),

@@ -153,7 +153,7 @@ MESSAGES = {  # whole, so that their form is held; of all others the key is enou
     "task=digitz": "task: got 'digitz' (did you mean digits?); expected one of digits, ...",
     "gradient=0.1": "gradient: got 0.1; expected a name, one of plain, ...",
     "graph=ring": "graph: unknown key (did you mean topology=ring?); see dsgd run --help or help(dsgd.Run)",
-    "gradient.rho=1": "gradient.rho: unknown key (did you mean gradient=sam gradient.rho=1?); plain has no parameters",
+    "gradient.rho=1": "gradient.rho: unknown key (gradient.rho is a parameter of ...); plain has no parameters",
     "steps=10.5": "steps: got 10.5; expected a whole number",
     "steps=0": "steps: got 0; expected at least 1",
     "backend=slurm": "backend: got 'slurm'; expected one of local, ...",

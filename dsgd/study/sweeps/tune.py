@@ -135,7 +135,7 @@ class Tuned(Mapping[Key, Run]):
 
 
 @completes_settings
-@corrects_calls("dsgd.tune({grid}, {own})", Run, lr=[0.03, 0.1, 0.3])
+@corrects_calls("dsgd.tune({grid}, {own})", Run)
 def tune(
     make: Run | Mapping[str, Any] | Callable[..., Run] | None = None,
     *,

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from inspect import signature
+from pathlib import PurePath
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from dsgd.errors import problems_of
@@ -17,7 +18,7 @@ from dsgd.introspection.user_frames import ShortTraceback
 P = ParamSpec("P")
 T = TypeVar("T")
 
-DATA = "dsgd.data.from_torch(train, test)"
+BY_KEYWORD = "Pass each setting by its keyword, such as model=, task= or topology=."
 Method = TypeVar("Method", bound=Callable[..., Any])  # with a ParamSpec, mypy loses the default of a generic result
 
 
@@ -29,14 +30,16 @@ class _Keyword(NamedTuple):
     note: str = ""
 
 
-def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def corrects_calls(usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Add the corrected call to a function's errors about its arguments, and shorten those of a user's code.
 
-    See `add_call` for `usage`. `examples` are values for the arguments that the function needs.
+    See `add_call` for `usage`.
     """
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
-        own = [name for name, one in signature(function).parameters.items() if one.kind != one.VAR_KEYWORD]
+        parameters = signature(function).parameters.values()
+        own = [parameter.name for parameter in parameters if parameter.kind != parameter.VAR_KEYWORD]
+        positional = [parameter.name for parameter in parameters if parameter.kind == parameter.POSITIONAL_OR_KEYWORD]
 
         @wraps(function)
         def checked(*values: P.args, **keywords: P.kwargs) -> T:
@@ -44,9 +47,9 @@ def corrects_calls(usage: str, run: type[Any], **examples: Any) -> Callable[[Cal
                 with ShortTraceback():
                     return function(*values, **keywords)
             except (TypeError, ValueError) as error:
-                given = examples | keywords
+                given = dict(zip(positional, values, strict=False)) | keywords
                 first = [given.pop(own[0])] if own[0] in given else []
-                add_call(error, usage, [*first, *values], given, run, own[1:])
+                add_call(error, usage, [*first, *values[len(positional) :]], given, run, own[1:])
                 raise
 
         return checked
@@ -83,10 +86,10 @@ def check_keywords(method: str, keywords: Mapping[str, Any], known: Collection[s
     metrics, options = list[str](), list[str]()
     for name, value in keywords.items():
         meant = _meant_keyword(name, [*known, "y"])
-        if meant is None:
+        if meant is None or (meant.value != "{}" and value is not True):
             raise TypeError(f"{method}(): got the keyword {name!r}; expected one of {', '.join(known)}")
         if meant.value != "{}":
-            value = meant.value.format(value)
+            value = meant.value
         if meant.name == "y":
             for metric in value if isinstance(value, list | tuple) else [value]:
                 metrics.append(repr(next((row.ours for row in rows_for("columns", str(metric))), metric)))
@@ -132,12 +135,16 @@ def add_call(
     if makes_runs or (only_runs and not is_own):
         return  # the settings are not among the arguments
     with suppress(Exception):  # a correction that fails must not hide the error
-        hint = _corrected(usage, values, keywords, run, own)
+        call, notes = _corrected(usage, values, keywords, run, own)
         if isinstance(error, TypeError):
             message = vars(error).setdefault("without_call", message).replace("Run()", f"{name}()", 1)
-            error.args = (f"{message}; did you mean {hint}",)
+            if call:
+                message += f"; did you mean {call}?"
+            elif notes:
+                message += "."
+            error.args = (" ".join([message, *notes]),)
         else:  # the command line shows this message too, but only a traceback shows notes
-            error.__notes__ = [f"In Python, did you mean {hint}"]
+            error.__notes__ = [" ".join([f"In Python, did you mean {call}?", *notes])] if call else []
 
 
 def _name_of_runs(value: Any, run: type[Any]) -> str:
@@ -157,68 +164,86 @@ def _meant_keyword(name: str, own: Collection[str]) -> _Keyword | None:
         option, _, value = row.ours.removeprefix("--").partition(" ")
         if option in own:
             return _Keyword(option, value, row.note)
-    similar = closest(name, own)
+    similar = None if rows_for("settings", name) else closest(name, own)
     return _Keyword(similar) if similar else None
 
 
 def _corrected(
     usage: str, values: Sequence[Any], keywords: Mapping[str, Any], run: type[Any], own: Collection[str]
-) -> str:
-    """Return the corrected call as a question, with notes on it."""
-    from dsgd.training.settings.guesses import Translation, flattened  # reading results must not load the registries
+) -> tuple[str, list[str]]:
+    """Return the call with all its arguments in dsgd's spelling, empty if that changes nothing, and notes on it."""
+    first = values[0] if values else None
+    whole_run = _name_of_runs(first, run)
+    is_file = isinstance(first, str | PurePath) and str(first).endswith((".yaml", ".yml"))
+    is_mapping = isinstance(first, Mapping) and not whole_run
+    if len(values) > 1 or not (first is None or whole_run or is_file or is_mapping):
+        return "", [BY_KEYWORD]
+    if whole_run == "runs" and not usage.startswith("dsgd.sweep("):
+        return "", ["Pass one Run, and each setting by its keyword. Only dsgd.sweep takes several runs."]
+    if is_file:
+        whole_run = f"dsgd.load_config({str(first)!r})"
+    if is_mapping:
+        keywords = {**values[0], **keywords}
 
-    keys = signature(run).parameters
-    given, whole_run = dict[str, Any](), ""
-    for index, value in enumerate(values):
-        if variable := _name_of_runs(value, run):
-            whole_run = variable
-        elif isinstance(value, Mapping):
-            given |= value
-        elif str(value).endswith((".yaml", ".yml")):
-            whole_run = f"dsgd.load_config({str(value)!r})"
-        elif index and (whole_run or isinstance(values[0], Mapping)):
-            keywords = {**keywords, "out": value}
-        else:
-            given["topology" if hasattr(value, "edges") else "model" if callable(value) else "task"] = value
-    arguments, guessed, notes = dict[str, str](), dict[str, str](), list[str]()
-    for name, value in (given | dict(keywords)).items():
-        meant = _meant_keyword(name, own)
-        if meant and (meant.name == name or name not in keys):
-            arguments[meant.name] = _literal(value)
-            notes.append(meant.note.replace("--", ""))
-        elif not re.match("(test|val|eval)_?(data|set|loader)", name):  # DATA names the test set
-            is_group = name in ("grid", "config", "params", "space") and isinstance(value, Mapping)
-            inner = flattened(value if is_group else {name: value})
-            guessed |= {key: _text(one, "{grid}" in usage) for key, one in inner.items()}
-    found = Translation(guessed, keys)
-    settings: dict[str, str] = {}
-    for key, text in found.settings.items():
-        name = {"--data": "task"}.get(key, key.removeprefix("--"))
-        if name in own:
-            arguments[name] = f"[{text!r}]" if name == "track" else _source(text)
-        elif name.partition(".")[0] not in keys:
-            notes.append(f"{name} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
-        else:
-            settings[name] = DATA if (name, text) == ("task", "...") and name not in keywords else _source(text)
-    if usage.startswith("dsgd.Run(") and any(key.startswith("task.") for key in settings):
-        settings.setdefault("task", "'digits'")
-    # A list inside a component's mapping would not be swept.
-    dotted = {key: text for key, text in settings.items() if "." in key and "{grid}" in usage}
-    nested = _nested({key: text for key, text in settings.items() if key not in dotted})
-    words = [whole_run, *(f"{key}={text}" for key, text in nested.items())]
-    if dotted:
-        words.append(f"**{_dict(dotted)}")
-    call = usage.replace("{grid}", "{settings}").format(
-        settings=", ".join(filter(None, words)),
-        own=", ".join(f"{key}={text}" for key, text in arguments.items()),
-    )
-    return " ".join(filter(None, [call.replace("(, ", "(").replace(", )", ")") + "?", *found.notes, *notes]))
+    arguments = _Arguments(keywords, signature(run).parameters, own, swept="{grid}" in usage)
+    has_other_form = is_file or (is_mapping and usage.startswith("dsgd.train("))
+    if arguments.has_twice or not (arguments.is_changed or has_other_form):
+        return "", arguments.notes
+    return arguments.call(usage, whole_run), arguments.notes
+
+
+class _Arguments:
+    """The source of a call's keywords in dsgd's spelling: the function's `own` ones, and settings by dotted keys."""
+
+    def __init__(self, keywords: Mapping[str, Any], keys: Collection[str], own: Collection[str], swept: bool) -> None:
+        from dsgd.training.settings.guesses import Translation, flattened  # reading results must not load registries
+
+        self.own, self.settings, self.dotted = dict[str, str](), dict[str, str](), list[str]()
+        self.notes: list[str] = []
+        flat: dict[str, Any] = {}
+        for name, value in keywords.items():
+            meant = _meant_keyword(name, own)
+            if meant and (meant.name == name or (name not in keys and meant.name not in {*keywords, *self.own})):
+                self.own[meant.name] = _literal(value)
+                self.notes.append(meant.note.replace("--", ""))
+            else:
+                flat |= flattened({name: value})
+        guessed = {key: _text(value, swept) for key, value in flat.items()}
+        translation = Translation(guessed, [*keys, *own])
+        self.notes = [*translation.notes, *filter(None, self.notes)]
+        for key in translation.unknown:
+            if key.partition(".")[0] not in keys:
+                self.notes.append(f"{key} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
+
+        for typed, (key, text) in zip(guessed, translation.settings.items(), strict=True):
+            name = {"--data": "task"}.get(key, key.removeprefix("--"))
+            source = _literal(flat[typed]) if text == guessed[typed] else _source(text)
+            self.settings[name] = f"[{source}]" if name == "track" and not source.startswith("[") else source
+            # A list inside a component's mapping would not be swept, so only the user's own mappings stay such.
+            if swept and "." in name and typed in keywords:
+                self.dotted.append(name)
+        self.has_twice = len({*self.own, *self.settings}) < len(self.own) + len(flat)
+        typed_sources = {key: _literal(value) for key, value in flat.items()}
+        self.is_changed = self.settings != typed_sources or not self.own.keys() <= {*keywords}
+
+    def call(self, usage: str, run: str) -> str:
+        """Write the call, which begins with `run` unless that is empty."""
+        nested = _nested({key: text for key, text in self.settings.items() if key not in self.dotted})
+        words = [run, *(f"{key}={text}" for key, text in nested.items())]
+        if self.dotted:
+            words.append(f"**{_dict({key: self.settings[key] for key in self.dotted})}")
+        call = usage.replace("{grid}", "{settings}").format(
+            settings=", ".join(filter(None, words)),
+            own=", ".join(f"{key}={text}" for key, text in self.own.items()),
+        )
+        return call.replace("(, ", "(").replace(", )", ")")
 
 
 def _literal(value: Any) -> str:
     """Write a value as Python, and an object as three dots."""
-    if isinstance(value, list | tuple | range) and len(value) <= 20:
-        return f"[{', '.join(map(_literal, value))}]"
+    if type(value) in (list, tuple, range) and len(value) <= 20:  # the list of `dsgd.named` would lose its names
+        items = ", ".join(map(_literal, value))
+        return f"({items},)" if type(value) is tuple else f"[{items}]"
     if isinstance(value, Mapping):
         return _dict({key: _literal(one) for key, one in value.items()})
     return repr(value) if value is None or isinstance(value, str | int | float) else "..."
@@ -226,7 +251,7 @@ def _literal(value: Any) -> str:
 
 def _text(value: Any, swept: bool = False) -> str:
     """Write a value as on the command line."""
-    if swept and isinstance(value, list | range) and all(isinstance(one, str | int | float) for one in value):
+    if swept and type(value) in (list, range) and all(isinstance(one, str | int | float) for one in value):
         return ",".join(map(str, value))
     return value if isinstance(value, str) else _literal(value)
 

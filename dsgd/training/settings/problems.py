@@ -68,9 +68,12 @@ def refuse_key(path: str, allowed: Iterable[str], part: str = "", value: Any = N
     listed = f"expected one of {', '.join(allowed)}" if allowed else f"{part} has no parameters"
     if of_run and key == path:
         listed = "see dsgd run --help or help(dsgd.Run)"
-    meant = _translated(path, value, allowed if key == path else ()) if of_run else None
-    meant = meant or closest(key, allowed) or ""
-    raise ConfigError(UnknownKey(f"{path}: unknown key{hint_at(meant)}; {listed}").suggesting(meant))
+    meant, note = "", ""
+    if of_run:
+        meant, note = _translated(path, value, allowed if key == path else (), part)
+    if not (meant or note):
+        meant = closest(key, allowed) or ""
+    raise ConfigError(UnknownKey(f"{path}: unknown key{hint_at(meant, note)}; {listed}").suggesting(meant))
 
 
 def refuse_type(given: Any, hint: Any, path: str) -> NoReturn:
@@ -101,8 +104,8 @@ def choice(allowed: Iterable[str], given: Any, path: str, also: str = "") -> str
     if not isinstance(given, str):
         refuse(path, f"got {shown(given)}; expected a name, one of {listed}")
     if given not in allowed:
-        meant = meant_name(given, allowed, path)
-        problem = Problem(f"{path}: got {shown(given)}{hint_at(meant)}; expected one of {listed}")
+        meant, note = meant_name(given, allowed, path)
+        problem = Problem(f"{path}: got {shown(given)}{hint_at(meant, note)}; expected one of {listed}")
         raise ConfigError(problem.suggesting(meant))
     return given
 
@@ -136,28 +139,32 @@ def shown(given: Any) -> str:
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 3]}..."
 
 
-def meant_name(given: str, allowed: Collection[str], path: str) -> str:
-    """Return the name or the other settings that may be meant; empty if there are none."""
-    key = re.sub(r"(\[\d+\])?(\.name)?$", "", path)
-    translated = _translated(key, given, is_name=True)
-    if translated == f"{key}s={given}":  # the list of such components refuses the same name
-        translated = None
-    meant = same_word(given, allowed) or translated or closest(given, allowed) or ""
-    name = meant.partition("=")[2]
-    return name if name in allowed else meant
+def meant_name(given: str, allowed: Collection[str], path: str) -> tuple[str, str]:
+    """Return the name or the setting that may be meant, and else a note on the given name. Either may be empty."""
+    meant, note = _translated(re.sub(r"(\[\d+\])?(\.name)?$", "", path), given)
+    if (name := meant.partition("=")[2]) in allowed:
+        return name, ""
+    if same := same_word(given, allowed):
+        return same, ""
+    if meant or note:
+        return meant, note
+    return closest(given, allowed) or "", ""
 
 
-def hint_at(meant: str) -> str:
-    return f" (did you mean {meant}?)" if meant else ""
+def hint_at(meant: str, note: str = "") -> str:
+    if meant:
+        return f" (did you mean {meant}?)"
+    return f" ({note.removesuffix('.')})" if note else ""
 
 
-def _translated(key: str, value: Any, keys: Iterable[str] = (), is_name: bool = False) -> str | None:
-    """Return a wrong setting in dsgd's spelling; None if the glossary does not help."""
+def _translated(key: str, value: Any, keys: Iterable[str] = (), component: str = "") -> tuple[str, str]:
+    """Return a wrong setting of a `component` in dsgd's spelling, and the notes on it. Either may be empty."""
     from dsgd.training.settings.guesses import Translation, flattened
 
+    if not key[:1].islower():
+        return "", ""
     plain = (str, int, float)
     guessed = {at: str(one) if isinstance(one, plain) else "..." for at, one in flattened({key: value}).items()}
-    # A compressor's own name and parameters are read only under an algorithm that takes one, so suggest no other.
-    compresses = key.startswith("algorithm.compressor.") or (is_name and key == "algorithm.compressor")
-    found = Translation(guessed, keys, base={"algorithm": "choco"} if compresses else None)
-    return " ".join(found.words()) if found.settings != guessed and key[:1].islower() else None
+    translation = Translation(guessed, keys, base={key.rpartition(".")[0]: component} if component else None)
+    is_corrected = translation.settings != guessed and not translation.unknown
+    return " ".join(translation.words()) if is_corrected else "", " ".join(translation.notes)

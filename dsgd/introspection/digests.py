@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterable, MutableMapping
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field, fields, is_dataclass
+from itertools import product
 from pathlib import PurePath
 from types import (
     CodeType,
@@ -83,6 +84,8 @@ class Reading:
         beyond_files: True if the user's files alone do not say what its functions compute: one of them reads a
             variable, or has no file.
         hook_logs: The containers in which hooks collect tensors, by `id`. They count as empty.
+        variables: The variables of its functions: each one's part, the function's code, and the name in that code.
+        aliases: The name of each further reference to an object, with the name of that object's parts.
     """
 
     logs: bool
@@ -90,6 +93,8 @@ class Reading:
     seen: MutableMapping[int, tuple[str, Any]] = field(default_factory=dict)
     beyond_files: bool = False
     hook_logs: dict[int, Any] = field(default_factory=dict)
+    variables: list[tuple[str, CodeType, str]] = field(default_factory=list)
+    aliases: list[tuple[str, str]] = field(default_factory=list)
 
     @property
     def sha256(self) -> str:
@@ -103,6 +108,24 @@ class Reading:
             parts[name] = _joined([parts[name], text]) if name in parts else text
         return parts
 
+    def unread(self, names: Iterable[str]) -> set[str]:
+        """Return those of these parts that are attributes or items of a variable, and that no function reads.
+
+        An object counts whole if a function passes it on or calls its method, or if another object refers to it too.
+        """
+        parts = self.parts
+        holders = {holder for holder, _, _ in self.variables}
+        used = {first for alias, first in self.aliases if alias not in holders}
+        for holder, code, variable in self.variables:
+            homes = {holder} | {first for alias, first in self.aliases if alias == holder}
+            for name, members in product(homes, own_code.members_read(code, variable)):
+                for member in members:
+                    if name + member not in parts:  # a method, a property or a missing key
+                        break
+                    name += member
+                used.add(name)
+        return {name for name in names if _is_inside(name, holders) and name not in used and not _is_inside(name, used)}
+
     def add(self, name: str, value: Any) -> None:
         """Add the parts of a value, and of everything that it refers to."""
         if type(value) is int and value in self.seen:
@@ -113,6 +136,7 @@ class Reading:
             self.found.append((name, _hashed(f"the path {value}")))
         elif id(value) in self.seen:
             self.found.append((name, f"the same as {self.seen[id(value)][0] or 'the whole'}"))
+            self.aliases.append((name, self.seen[id(value)][0]))
         else:
             try:
                 self._add_object(name, value)
@@ -184,6 +208,7 @@ class Reading:
             self.add(f"{name}[{key if named else place}]", item)
         if len(items) > MOST_NAMED:
             self.found[start:] = [(name, _joined([text for part in self.found[start:] for text in part]))]
+            self.aliases.append(("", name))  # others may refer to an object whose parts were joined here
 
     def _add_function(self, name: str, function: FunctionType) -> None:
         """Add a function's code, and what it reads from outside: defaults, enclosed values and global names."""
@@ -210,6 +235,7 @@ class Reading:
             self.beyond_files |= bool(variables) or "<locals>" in code.co_qualname or "__file__" not in there
         attributes = own_code.attributes_read(code)
         for variable, value in (*given.items(), *outside.items()):
+            self.variables.append((f"{own}.{variable}", code, variable))
             if isinstance(value, ModuleType) and "getattr" not in code.co_names:
                 self._add_module(f"{own}.{variable}", value, attributes)
             else:
@@ -249,6 +275,10 @@ def _unused_later_fields(value: Any) -> set[str]:
     if not is_dataclass(kind):
         return set()
     return {f.name for f in fields(kind) if f.metadata == LATER_FIELD and getattr(value, f.name) == f.default}
+
+
+def _is_inside(name: str, holders: Iterable[str]) -> bool:
+    return any(name.startswith((f"{holder}.", f"{holder}[")) for holder in holders)
 
 
 def _is_plain(value: Any) -> bool:

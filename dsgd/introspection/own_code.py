@@ -29,6 +29,8 @@ KEY = r"LOAD_(?!ATTR)\S+ (LOAD_ATTR\S+ )*"
 FILLS_WHOLE = re.compile(rf"{APPEND}|{KEY}STORE_SUBSCR|\S+:setdefault {KEY}BUILD_LIST:0 (\w*CALL:2 )+{APPEND}")
 FILLS_ITEM = re.compile(rf"{KEY}BINARY_\S+ {APPEND}")  # `[key].append(...)`
 ENCLOSES = re.compile(r"(LOAD_FAST\S+ )*BUILD_TUPLE\S+ LOAD_CONST:<code")  # Python 3.13 loads a closure like a value
+LOADS = re.compile(r"LOAD_(\w*(GLOBAL|DEREF)|NAME)")  # of a global or enclosed variable
+GET_ENDS = re.compile(r"(LOAD_(CONST|SMALL_INT) )?CALL\b")  # after the key of `.get("key")` or `.get("key", 0.5)`
 
 
 def is_installed(module: str | None) -> bool:
@@ -149,6 +151,29 @@ def _found(module: str) -> str | None:
 def attributes_read(code: CodeType) -> set[str]:
     """Return the attributes that a function reads, of any object."""
     return {name for operation, name in _instructions(code) if operation in ("LOAD_ATTR", "LOAD_METHOD")}
+
+
+def members_read(code: CodeType, variable: str) -> list[list[str]]:
+    """List what each use of a variable selects: `[".opt", "[lr]"]` for `args.opt["lr"]`, and `[]` for `f(args)`."""
+    steps = [step for step in _instructions(code) if step[0] not in ("EXTENDED_ARG", "PRECALL")]
+    uses = [place for place, (operation, name) in enumerate(steps) if name == variable and LOADS.match(operation)]
+    if not uses or not {"eval", "exec", "globals", "locals"}.isdisjoint(globals_read(code)):
+        return [[]]
+    return [[*_members(steps[place + 1 :])] for place in uses]
+
+
+def _members(steps: list[tuple[str, Any]]) -> Iterator[str]:
+    """Yield the attributes and constant keys that these instructions begin by reading, one inside the other."""
+    match steps:
+        case [("LOAD_CONST", str(key)), ("BINARY_SUBSCR" | "BINARY_OP", _), *rest] if key.isidentifier():
+            yield f"[{key}]"
+            yield from _members(rest)
+        case [("LOAD_ATTR" | "LOAD_METHOD", "get"), ("LOAD_CONST", str(key)), *rest] if key.isidentifier():
+            if GET_ENDS.match(" ".join(operation for operation, _ in rest[:2])):
+                yield f"[{key}]"
+        case [("LOAD_ATTR" | "LOAD_METHOD", attribute), *rest]:
+            yield f".{attribute}"
+            yield from _members(rest)
 
 
 def names_written(code: CodeType) -> set[str]:

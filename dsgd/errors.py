@@ -103,6 +103,10 @@ class OtherFormat(InputError):
     """A later release has written the folder, which may be intact."""
 
 
+class OtherModel(KnobError):
+    """A worker has built a module that computes other numbers than the driver's."""
+
+
 def lacks_file(error: BaseException | None) -> bool:
     """Return True if an error, or one that led to it, is about a missing file."""
     if error is None:

@@ -23,6 +23,7 @@ from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.threads import on_cores, usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
+from dsgd.errors import OtherModel
 from dsgd.platforms import blocking_interrupts, leave_signals_to_parent, on_windows
 from dsgd.storage.host import environment
 from dsgd.training.provenance import plugins
@@ -57,6 +58,7 @@ def train_in_pool(
 
     Raises:
         PlaceLost: Workers die while they start; `NoWorker` if all have.
+        OtherModel: A worker has built another model. The groups that had begun stay unfinished.
     """
     import torch
 
@@ -74,6 +76,9 @@ def train_in_pool(
     finally:
         for worker in [*pool.workers.values()]:
             pool.end(worker)
+        for process in pool.dismissed:
+            process.join(SECONDS_TO_END)
+            process.kill()  # a thread of the user's may keep it alive
 
 
 @dataclass
@@ -100,10 +105,11 @@ class _Pool:
         self.stopping = stopping
         self.setup = setup
         self.count = count
-        self.waiting = deque(Restartable(group, movable=len(gpus) > 1) for group in groups)
+        self.waiting = deque(Restartable(group, movable=len(gpus) > 1, returnable=True) for group in groups)
         self.receivers = {group: Receiver(group) for group in self.waiting}
         self.health = DeviceHealth([*gpus] or [None])
         self.workers: dict[Any, _Worker] = {}  # by pipe
+        self.dismissed: list[BaseProcess] = []
         self.failed_starts = 0  # in a row
         self.has_begun = False
         self.warned: set[bytes] = set()
@@ -150,6 +156,8 @@ class _Pool:
             reply = self.setup
         elif worker.group and message != IDLE:
             reply = self.receivers[worker.group].answer(message)
+            if isinstance(worker.group.failure, OtherModel):
+                raise worker.group.failure
             if worker.group.failure:
                 self._replace(worker, worker.group.failure)
                 return
@@ -159,7 +167,8 @@ class _Pool:
                 self.health.note_success(worker.device)
             worker.group = None if self.stopping() else self._next_group(worker.device)
             if worker.group is None:
-                self.end(worker)
+                self.dismissed.append(self.workers.pop(worker.pipe).process)
+                worker.pipe.close()  # it exits by itself, which flushes the files of the user's code
                 return
             self.failed_starts = 0
             self.has_begun = True
@@ -170,7 +179,7 @@ class _Pool:
 
     def end(self, worker: _Worker) -> None:
         del self.workers[worker.pipe]
-        worker.process.kill()  # workers ignore SIGTERM, and write no files
+        worker.process.kill()  # workers ignore SIGTERM
         worker.process.join(SECONDS_TO_END)
         worker.pipe.close()
 
@@ -240,7 +249,7 @@ def _train(
 
     def send(message: bytes) -> bytes:
         try:
-            if message == IDLE:  # the answer may be a kill
+            if message == IDLE:  # a later group may end in a kill
                 print(end="", flush=True)
             while raised:  # the driver shows each once, and in its own way
                 warning = raised.pop(0)

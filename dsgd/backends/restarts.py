@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dsgd.backends.groups import Environment, Group, Outcome, Start, fail_group
 from dsgd.ensemble.gpu_errors import cuda_message
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import ConfigError, GpuError, cut
+from dsgd.errors import ConfigError, GpuError, OtherModel, cut
 
 MOST_FAILURES = 2  # of a GPU, without a finished group between them
 
@@ -22,15 +22,17 @@ class Restartable:
     Args:
         group: The group.
         movable: It also stays unfinished if memory runs out, since another GPU may have more.
+        returnable: It also stays unfinished if the worker builds another model, since the driver can train it.
 
     Attributes:
         failure: The error that has ended the present attempt.
     """
 
-    def __init__(self, group: Group, movable: bool = False) -> None:
+    def __init__(self, group: Group, movable: bool = False, returnable: bool = False) -> None:
         self.group = group
         self.runs = group.runs
         self.movable = movable
+        self.returnable = returnable
         self.failure: Exception | None = None
         self._restarted_at: set[int] = set()
 
@@ -39,7 +41,8 @@ class Restartable:
 
     def end(self, outcomes: Sequence[Outcome]) -> None:
         first = outcomes[0]  # such an error is that of all runs
-        if isinstance(first, Exception) and self._is_of_device(first):
+        is_returned = self.returnable and isinstance(first, OtherModel)
+        if isinstance(first, Exception) and (is_returned or self._is_of_device(first)):
             self.failure = first
         else:
             self.group.end(outcomes)

@@ -18,6 +18,7 @@ from dsgd.cli.train import jobs
 from dsgd.cli.train.jobs import execution_of
 from dsgd.ensemble.threads import thread_count, torch_threads
 from dsgd.study.analysis.keys import Key
+from dsgd.study.equivalence.cost import Cost
 from dsgd.study.equivalence.measure import EquivalenceJob
 from dsgd.study.sweeps import worker_count
 from dsgd.study.sweeps.jobs import execute
@@ -25,6 +26,7 @@ from dsgd.study.sweeps.sweep import SweepJob
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.worker_count import automatic_workers, paying_workers
 from dsgd.training import Sgd
+from dsgd.training.provenance import plugins
 
 
 class Debugged(nn.Linear):
@@ -171,6 +173,9 @@ if os.getpid() != {driver}:
 def net():
     from torch import nn
     return nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+
+def loss(outputs, y):
+    return outputs.square().mean()
 """
 
 
@@ -184,8 +189,70 @@ def test_the_command_trains_itself_if_no_process_starts(spawned, dsgd_command, o
         monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)
     for file in ("net.py", "other.py"):  # the second is more than a pipe holds when the first fails
         Path(file).write_text(ONLY_IN_DRIVER.format(driver=os.getpid()) + "#" * 200_000)
-    files = "--model", "net.py:net", "--plugin", "other.py"
+    files = "--model", "net.py:net", "--loss", "other.py:loss"
     status, _, err = dsgd_command("run", *files, "task=digits", "n=4", "steps=2", "batch_size=4,8")
     assert status == 0
     assert "the processes failed to start" in err
     assert Path("outlived Ctrl-C").exists() or not spawned
+
+
+@pytest.mark.parametrize(("parts", "by_runs", "workers"), [((), 0, 1), ((), 2, 2), ((("model", "net"),), 0, 4)])
+def test_with_a_plugin_only_the_runs_count(parts, by_runs, workers, tmp_path, monkeypatch, capsys, own_parts):
+    monkeypatch.setenv("DSGD_MEMORY", "off")
+    (tmp_path / "net.py").write_text(ONLY_IN_DRIVER.format(driver=os.getpid()))
+    plugins.load(tmp_path / "net.py", parts)
+    stacks = [[dsgd.Run(n=4, steps=10**5, seed=seed)] for seed in range(4)]
+    assert automatic_workers(stacks, cores=8, by_runs=by_runs) == workers
+    assert ("--workers" in capsys.readouterr().err) == (not parts)
+    assert ("--workers" in str(Cost(2, 2, 10, 3, 4, seconds=60.0))) == (not parts)
+
+
+RANDOM_FEATURES = """
+import os, torch
+
+SCALE = 1.0 if os.getpid() == {driver} else 2.0
+
+class Net(torch.nn.Linear):
+    def __init__(self):
+        super().__init__(64, 10)
+
+    def forward(self, x):
+        return super().forward(x.flatten(1) * SCALE)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "words",
+    [
+        "run lr=0.1,0.2",
+        pytest.param("tune lr=0.1,0.2 --widen 0", marks=pytest.mark.thorough),
+        pytest.param("equivalence --seeds 2 --points 1 --examples 8", marks=pytest.mark.thorough),
+    ],
+)
+def test_the_command_trains_itself_if_a_process_builds_another_model(words, dsgd_command, own_parts):
+    Path("net.py").write_text(RANDOM_FEATURES.format(driver=os.getpid()))
+    settings = "task=digits n=4 steps=2 --model net.py:Net --workers 2 --device cpu"
+    status, _, err = dsgd_command(*words.split(), *settings.split())
+    assert (status, err.count("builds another model")) == (0, 1)
+
+
+LOGGING = """
+import multiprocessing.util, os
+
+LOG = open(f"{os.getpid()}.log", "w")
+LOG.write("loaded")
+"""
+FLUSH_IN_FORK = "multiprocessing.util.Finalize(None, LOG.flush, exitpriority=0)"  # Python does not shut a fork down
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("spawned", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_processes_flush_their_files(spawned, dsgd_command, own_parts, monkeypatch):
+    if spawned:
+        monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)
+    Path("logs.py").write_text(LOGGING if spawned else LOGGING + FLUSH_IN_FORK)
+    words = "run task=digits n=4 steps=2 batch_size=4,8 --plugin logs.py --workers 2 --device cpu"
+    assert dsgd_command(*words.split())[0] == 0
+    sys.modules["dsgd_plugins.logs"].LOG.flush()
+    assert [log.read_text() for log in Path().glob("*.log")].count("loaded") >= 2  # a late worker may get no run

@@ -27,7 +27,7 @@ from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.modules.tensors import close, in_float64, row_of, trained
 from dsgd.ensemble.modules.verdict import Fusion, listed
 from dsgd.ensemble.process_state import filtered_warnings
-from dsgd.errors import KnobError
+from dsgd.errors import KnobError, OtherModel
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.own import Own, sharing
 from dsgd.training.recipe import losses
@@ -246,11 +246,11 @@ def _numbers(run: Run) -> tuple[float, ...]:
 
 
 def _check_arrival(run: Run) -> None:
-    """Raise KnobError if the module computes other numbers here than in the process that sent the run."""
+    """Raise OtherModel if the module computes other numbers here than in the process that sent the run."""
     sent, here = run.checks.numbers or (), _numbers(run)
     if here and not np.allclose(here, sent, rtol=SAME_NUMBERS, atol=0):
         given = "a module whose loss or gradient is another in a worker"
         files = "the same files on its node, if it reads any (backend.send)"
         whole = "if pickle leaves out a part of it, a function that builds it"
-        raise KnobError("model", f"got {given}; expected {files}, or {whole}")
+        raise OtherModel("model", f"got {given}; expected {files}, or {whole}")
     run.checks.travelled = False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -120,7 +121,9 @@ def result_in(
     Without a run, the folder's is rebuilt, with the user's code as `import_code` takes it.
     """
     if has_config(path) and _has_diverged(path):
-        return read_diverged(path, read_summary(path))
+        result = read_diverged(path, read_summary(path))
+        warnings.warn(f"{path}: the run diverged at step {result.diverged_after}, and has only a history", stacklevel=1)
+        return result
     _check_finished(path)
     if run:
         evidence = Evidence(path)

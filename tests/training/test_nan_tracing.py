@@ -240,7 +240,10 @@ def test_the_folder_gives_the_history_and_the_cause(tmp_path, capsys, dsgd_comma
     error = error_of(run, out=out, checkpoint_every=1)
     assert "train_loss_mean_model is nan before the first step" in capsys.readouterr().err
     assert facts(error_of(run, out=out, resume=True)) == facts(error)
-    for result in (dsgd.load(out), dsgd.load(out, run), dsgd.load(out, model=Log)):
+    for arguments in ({}, {"run": run}, {"model": Log}):
+        with pytest.warns(UserWarning, match=f"run: the run diverged at step {error.step}, ") as warned:
+            result = dsgd.load(out, **arguments)
+        assert len(warned) == 1
         assert [row["step"] for row in result.history] == [*range(error.step + 1)]
         assert str(error) in repr(result)
         assert result.to_target("test_accuracy_mean_model", 0.01).diverged

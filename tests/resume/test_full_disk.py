@@ -119,3 +119,18 @@ def test_a_run_ended_on_a_full_disk_still_says_how_it_ended(dsgd_command, signal
     ]
     with pytest.raises(FileNotFoundError):
         read_summary("here")
+
+
+@pytest.mark.slow
+def test_a_lost_preprocessing_is_named_and_restored(dsgd_command, monkeypatch):
+    def full(*_):
+        raise OSError(28, "No space left on device")
+
+    Path("rows.csv").write_text("x,y\n" + "".join(f"{row},{'ab'[row % 2]}\n" for row in range(20)))
+    words = ["run", "task=table", "task.file=rows.csv", "task.y=y", "model=linear", "n=2", "batch_size=2", "steps=2"]
+    with monkeypatch.context() as patched:
+        patched.setattr("dsgd.training.engine.results.preprocessing_file.write_atomically", full)
+        assert "lacks nodes.npz and preprocessing.json" in dsgd_command(*words, "--out", "here")[2]
+    assert dsgd_command("resume", "here")[0] == 0
+    Path("rows.csv").unlink()
+    assert json.loads(Path("here/preprocessing.json").read_text())["data_sha256"] == read_summary("here")["data_sha256"]

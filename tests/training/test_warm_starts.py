@@ -22,6 +22,7 @@ from dsgd.storage.inputs import given_names
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord
 from dsgd.storage.snapshots import read_leaves, write_leaves
 from dsgd.storage.weight_files import read_weight_file
+from dsgd.study.equivalence.rivals import centralized_run
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.corrections import WARM_START, faults
@@ -170,6 +171,13 @@ def test_local_parameters_that_cannot_stay_are_averaged_with_a_warning():
         with pytest.warns(UserWarning, match="starts=own"):
             assert_starts_from(run_of(source="first", **settings), result)
     assert_starts_from(run_of(source="first", starts="own"), result, ["*"])
+
+
+@pytest.mark.filterwarnings("error:pretraining")
+@pytest.mark.parametrize("settings", [{"starts": "own"}, LOCAL])
+def test_the_rival_of_an_equivalence_gives_no_advice_on_local_parameters(settings):
+    dsgd.train(run_of(**LOCAL), out="first")
+    start_of(centralized_run(run_of(source="first", **settings)))
 
 
 def test_with_keep_best_a_warm_start_says_that_it_takes_the_last_model():

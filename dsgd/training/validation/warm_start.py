@@ -9,6 +9,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from dsgd.algorithms import Centralized
 from dsgd.data.encoding import NO_ENCODING
 from dsgd.data.preprocessing import preprocessing_of
 from dsgd.ensemble.modules.tensors import as_real, close, differ, tensors_of
@@ -132,7 +133,8 @@ def warn_of_other_model(run: Run, data: DataSet) -> None:
     if run.starts == "mean" and record.left_out[file.step]:
         warn("and starts=mean also counts its attackers and departed nodes; for its averaged model, give starts=same")
     staying = staying_local(run, file) if run.starts == "same" else []
-    if averaged := [name for name in _local(file) if name not in staying]:
+    averaged = sorted(set(_local(file)).difference(staying))
+    if averaged and not isinstance(run.scheme, Centralized):  # whose one model keeps nothing with a node
         settings = f"n={file.n} and local_parameters={[*record.local_parameters]}"
         remedy = f"give starts=own for whole replicas or, if other parameters are trained too, {settings}"
         warn(f"and averages its local {listed(averaged)}; to keep them with their nodes, {remedy}")

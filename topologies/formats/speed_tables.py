@@ -20,7 +20,7 @@ from topologies.formats.first_lines import ENDS, OTHER_ENDS, end_columns
 from topologies.formats.header_units import words_of
 from topologies.formats.matrix_files import read_array
 from topologies.formats.named_edges import shown
-from topologies.formats.tables import check_thousands, rows_of, separator_of
+from topologies.formats.tables import check_thousands, rows_of, separator_of, without_comments
 from topologies.formats.texts import read_json, read_text
 from topologies.node_names import Matcher, covers, indices, overlap, positions
 from topologies.schedules import Schedule, gossips, topology_of
@@ -278,7 +278,7 @@ def _lines(file: Path, spaces: bool) -> tuple[list[Line], bool]:
 
     With `spaces`, these separate the cells if nothing else does.
     """
-    texts = [line.split("#")[0] for line in read_text(file).splitlines()]
+    texts = without_comments(read_text(file))
     if separator := separator_of(texts):
         lines = list(rows_of(texts, separator))
     else:

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 SAMPLE = 100  # rows that are examined for the separator
 THOUSANDS = re.compile(r"([1-9]\d{0,2})\.(\d{3})(?![\d.,eE])")
+QUOTED = re.compile(r'(?<![^\s,;])(?:"[^"]*")+')
+COMMENT = re.compile(r"\s*[-+.\d][^#]*#|.*?\s#(?=\s)")  # a last value up to its comment, which Ward #2 lacks
 QUOTE = "expected a second one at the end of its cell, or none"
 
 
@@ -25,6 +27,22 @@ def separator_of(lines: Sequence[str]) -> str:
         if rows and min(map(len, rows)) > 1:
             return separator
     return ""
+
+
+def without_comments(text: str) -> list[str]:
+    """Return a table's lines without comments, which start with # at the start of a line or after its last value."""
+    lines = ["" if line.lstrip().startswith("#") else line for line in text.splitlines()]
+    masked = [QUOTED.sub(lambda cell: "_" * len(cell[0]), line) for line in lines]
+    kept = [line.partition("#")[0] for line in masked]
+    separator = separator_of(kept) or separator_of(masked)
+    if separator and len({len(cells) for _, cells in rows_of(kept, separator, checked=False)}) > 1:
+        # Rows have lost cells, so some # belongs to a value.
+        width = min(len(cells) for _, cells in rows_of(masked, separator, checked=False))
+        for number, line in enumerate(masked):
+            last_value = line.split(separator, width - 1)[-1]
+            comment = COMMENT.match(line, len(line) - len(last_value))
+            kept[number] = line[: comment.end() - 1] if comment else line
+    return [line[: len(start)] for line, start in zip(lines, kept, strict=True)]
 
 
 def check_thousands(cells: Iterable[str]) -> None:

@@ -32,11 +32,11 @@ from topologies.clock import COLLECTIVES, MISSING, Speeds
 from topologies.formats import speed_tables
 from topologies.formats.files import named, warn
 from topologies.formats.header_units import standard_unit, unit_in
-from topologies.formats.named_edges import shown
+from topologies.formats.named_edges import has_names, indices, shown
 from topologies.formats.speed_tables import COLUMNS, MATRICES, SELECT, TEXTS, edge_rows, matrix_cells, table_cells
 from topologies.formats.tables import check_thousands
 from topologies.link_values import link_values, unmeasured_links, warn_of_zeros
-from topologies.node_names import BY_NAME, Matcher, differences, indices, listed, names_of, overlap, reordering
+from topologies.node_names import BY_NAME, Matcher, differences, listed, names_of, node_index, overlap, reordering
 from topologies.randomness import generator
 from topologies.schedules import Schedule
 from topologies.units import RATE, TIME, UNLIMITED, Quantity
@@ -71,7 +71,7 @@ class Custom:
     - `upload`, `download`: the same for one direction, in place of `bandwidth`
     - `link_bandwidth`: the most that one link carries; one rate, or one per link like `latency`
     - `spread`: the sigma of a lognormal factor with mean 1 on each node's time in each step
-    - `stragglers`: the share of nodes, drawn by the seed, whose steps are `slower` times as long; or their numbers
+    - `stragglers`: the share of nodes, drawn by the seed, whose steps are `slower` times as long; or a list of them
     - `nodes`: a .csv file with a row for each node; its columns step_time, bandwidth, upload and download replace
       these parameters
     - `time_unit`, `rate_unit`: the units of numbers that have none, such as ms and Mbit/s
@@ -97,7 +97,7 @@ class Custom:
     download: ByNode | None = None
     link_bandwidth: ByLink = UNLIMITED
     spread: float = 0.0
-    stragglers: float | tuple[int, ...] = 0.0
+    stragglers: float | tuple[int | str, ...] = 0.0
     slower: float = 2.5
     nodes: str | None = None
     time_unit: str | None = None
@@ -145,7 +145,8 @@ class Custom:
             raise bad_value("slower", self.slower, f"a factor from 1 to {MOST_SLOWER:,.0f}")
         if isinstance(self.stragglers, tuple):
             for node in self.stragglers:
-                whole_number("stragglers", node, least=0)
+                if not isinstance(node, str):
+                    whole_number("stragglers", node, least=0)
         elif not 0 <= finite_number("stragglers", self.stragglers) < 1:
             raise bad_value("stragglers", self.stragglers, "a fraction in [0, 1), or a list of nodes such as [0]")
 
@@ -157,7 +158,7 @@ class Custom:
     @property
     def reads_nodes(self) -> bool:
         """Return True if the numbers depend on the graph's node names or edge attributes."""
-        return bool(self.files()) or EDGES in (self.latency, self.link_bandwidth)
+        return bool(self.files()) or EDGES in (self.latency, self.link_bandwidth) or has_names(self.stragglers)
 
     def on(self, graph: Schedule, clients: Sequence[str] | None = None) -> Self:
         """Return an equal network that matches its files with this graph's nodes. A run calls this itself.
@@ -231,7 +232,8 @@ class Custom:
 
     def _warn_of_positions(self, nodes: Matcher, names: Sequence[str]) -> None:
         """Warn where a list or a file without names may be meant in another order than that of the nodes."""
-        lists = [knob for knob in (*BY_NODE, *BY_LINK, "stragglers") if isinstance(getattr(self, knob), tuple)]
+        knobs = (*BY_NODE, *BY_LINK) if has_names(self.stragglers) else (*BY_NODE, *BY_LINK, "stragglers")
+        lists = [knob for knob in knobs if isinstance(getattr(self, knob), tuple)]
         is_selection_moved = bool(nodes.names) and [*nodes.names] != [*names]
         if (nodes.reordered or is_selection_moved) and (positional := [*nodes.positional, *lists]):
             order = f"the order of the run's nodes, {listed(nodes.clients)}"
@@ -273,9 +275,10 @@ class Custom:
         if not isinstance(self.stragglers, tuple):
             count = self.stragglers and max(1, round(self.stragglers * n))
             return list(generator(seed, "stragglers").permutation(n)[: int(count)])
-        if max(self.stragglers, default=0) >= n:
+        nodes = [node_index("stragglers", node, names_of(self._graph), self._clients) for node in self.stragglers]
+        if max(nodes, default=0) >= n:
             raise bad_value("stragglers", list(self.stragglers), f"nodes from 0 to {n - 1}")
-        return list(set(self.stragglers))
+        return list(set(nodes))
 
     def _read(self, quantity: Quantity, place: str, given: object, unit: str | None = None) -> float:
         knob, usual = ("time_unit", self.time_unit) if quantity is TIME else ("rate_unit", self.rate_unit)
@@ -394,7 +397,7 @@ class Mobile(Custom):
     step_time: ByNode | None = "36 ms"
     latency: ByLink = "65 ms"
     spread: float = 0.3
-    stragglers: float | tuple[int, ...] = 0.25
+    stragglers: float | tuple[int | str, ...] = 0.25
 
 
 NETWORKS: dict[str, type[NetworkProfile]] = {

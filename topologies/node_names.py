@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import difflib
-import unicodedata
+import re
 from collections.abc import Sequence
 
-from topologies.arguments import InputError
+from topologies.arguments import bad_value
 from topologies.explicit import Explicit
 from topologies.formats.files import warn
-from topologies.formats.named_edges import PADDED, are_numbered, shown
+from topologies.formats.named_edges import are_numbered, normalized, shown
+from topologies.formats.named_edges import indices as indices
+from topologies.formats.named_edges import positions as positions
 from topologies.schedules import Schedule, gossips, topology_of
 
 BY_NAME, BY_INDEX, IN_ORDER = "by name", "by index", "in the file's order"
@@ -27,11 +28,6 @@ def names_of(schedule: Schedule | None) -> tuple[str, ...]:
     return () if names == indices(len(names)) else names
 
 
-def indices(n: int) -> tuple[str, ...]:
-    """Return the numbers 0 to n - 1 as a file spells them."""
-    return tuple(map(str, range(n)))
-
-
 def are_indices(labels: Sequence[str], names: Sequence[str], n: int, file: object) -> bool:
     """Return True if all labels are numbers below n. Warn if the graph calls another node by one of these numbers."""
     if not (given := {*labels}) <= {*indices(n)}:
@@ -44,24 +40,30 @@ def are_indices(labels: Sequence[str], names: Sequence[str], n: int, file: objec
     return True
 
 
-def positions(wanted: Sequence[str], known: Sequence[str], where: str) -> list[int]:
-    """Return the position of each wanted name among the known ones. Raise InputError for one that is missing."""
-    index = {_normalized(name): place for place, name in enumerate(known)}
-    exact = {name: place for place, name in enumerate(known)}
-    if missing := [name for name in wanted if _normalized(name) not in index]:
-        close = difflib.get_close_matches(missing[0], known, n=1)
-        hint = f"did you mean {shown(close[0])!r}?" if close else f"it has {shown(', '.join(known))}"
-        remedy = "the same names in graph and file" + ", or the file's in network.names" * (where == "the file")
-        raise InputError(f"got no node {shown(missing[0])!r} in {where} ({hint}); expected {remedy}")
-    places = [exact.get(name, index[_normalized(name)]) for name in wanted]
-    if where == "the file" and len({*places}) < len(places):
-        raise InputError("got one node for two of the graph that are spelled alike; expected both")
-    return places
+def node_index(key: str, node: int | str, names: Sequence[str] = (), clients: Sequence[str] = ()) -> int:
+    """Return the index of a node that the setting `key` gives by its index, its name, or its client's name."""
+    if not isinstance(node, str):
+        are_indices([str(node)], names or clients, len(names or clients), key)
+        return node
+    for known in (names, clients):
+        if covers(known, [node]):
+            return positions([node], known, "the run")[0]
+    choices = listed([*dict.fromkeys([*names, *clients])])
+    raise bad_value(key, node, f"an index, or one of {choices}" if choices else "an index from 0 on")
+
+
+def warn_of_numbering(sources: Sequence[str], clients: Sequence[str]) -> None:
+    """Warn if these sources go by index, and the clients' numbers are out of order, as client_10 before client_2."""
+    ascending = sorted(clients, key=lambda name: [*map(int, re.findall(r"\d+", name))])
+    pairs = [f"{shown(name)} on node {node}" for node, name in enumerate(clients) if name != ascending[node]]
+    if sources and pairs and are_numbered(clients):
+        remedy = "name the nodes there, or number the clients so that they are in order, as in 01, 02, ..., 10"
+        warn(f"{', '.join(sources)}: nodes go by index, which puts {listed(pairs)}; {remedy}")
 
 
 def overlap(names: Sequence[str], others: Sequence[str]) -> int:
     """Return the number of names that both lists have."""
-    return len({*map(_normalized, names)} & {*map(_normalized, others)})
+    return len({*map(normalized, names)} & {*map(normalized, others)})
 
 
 def covers(known: Sequence[str], wanted: Sequence[str]) -> bool:
@@ -77,12 +79,20 @@ def reordering(wanted: Sequence[str], known: Sequence[str]) -> list[int]:
     return positions(wanted, known, "the list")
 
 
+def pairing(wanted: Sequence[str], known: Sequence[str]) -> list[int]:
+    """Return a position among equally many known names for each wanted one: its own, or else the next that is left."""
+    free = {normalized(name): place for place, name in enumerate(known)}
+    places = [free.pop(normalized(name), None) for name in wanted]
+    others = (place for place in range(len(known)) if place not in places)
+    return [next(others) if place is None else place for place in places]
+
+
 def differences(names: Sequence[str], source: str, others: Sequence[str], other_source: str) -> str:
     """List the names that only one of two sources has."""
     phrases = []
     for own, where, rest in ((names, source, others), (others, other_source, names)):
-        shared = {*map(_normalized, rest)}
-        if alone := [repr(shown(name)) for name in own if _normalized(name) not in shared]:
+        shared = {*map(normalized, rest)}
+        if alone := [repr(shown(name)) for name in own if normalized(name) not in shared]:
             phrases.append(f"only in {where}: {listed(alone)}")
     return "; ".join(phrases) or "some are spelled alike"
 
@@ -96,11 +106,6 @@ def listed(names: Sequence[str]) -> str:
 def label(names: Sequence[str], node: int) -> str:
     """Return a node's index for a message, with its name if it has one, as in "2 (Tokyo)"."""
     return f"{node} ({shown(names[node])})" if node < len(names) else str(node)
-
-
-def _normalized(name: str) -> str:
-    number = PADDED.fullmatch(name)
-    return number[1] if number else " ".join(unicodedata.normalize("NFC", name).casefold().split())
 
 
 class Matcher:
@@ -130,10 +135,11 @@ class Matcher:
         """
         if self.selects and all(map(str.isdecimal, self.names)):
             return positions(self.names, labels or indices(size), "the file"), BY_NAME
-        plain = [*map(_normalized, labels)]
+        plain = [*map(normalized, labels)]
         if labels and len({*plain}) == size and are_indices(plain, self.names, self.n, file):
             index = {label: place for place, label in enumerate(plain)}
             self.positional.append(file)
+            warn_of_numbering([file], self.clients)
             return [index.get(node, -1) for node in indices(self.n)], BY_INDEX
         if self.lists_clients(labels):
             self.aliases = self.aliases or self.clients
@@ -148,6 +154,7 @@ class Matcher:
             return None
         self.positional.append(file)
         self.warn_of_other_clients(file, labels)
+        warn_of_numbering([file], self.clients)
         if names and (labels or not (self.selects or all(map(str.isdecimal, names)))):
             got, order = "other" if labels else "no", shown(", ".join(names))
             warn(f"{file} names {got} nodes, so its rows are read as those of {order}; add the names if they are not")

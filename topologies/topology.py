@@ -6,6 +6,7 @@ when needed, once for each process.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import lru_cache, wraps
@@ -29,11 +30,13 @@ from topologies.formats.files import (
     is_file_name,
     matrix_from_file,
     named_graph_from_file,
+    readable,
     version,
     warn,
     weights_from_file,
 )
-from topologies.formats.named_edges import WEIGHT, WeightedEdge, shown
+from topologies.formats.matrix_files import read_columns
+from topologies.formats.named_edges import WEIGHT, WeightedEdge, indices, positions, shown
 from topologies.graphs import ALL_GRAPHS, Knob, build_graph, check_knobs
 from topologies.matrices import Identity, Mean, MixingMatrix, Sparse
 from topologies.rounding import with_exact_sums
@@ -118,13 +121,15 @@ class Topology:
         return _graph_object(self)
 
     def node_names(self, full: bool = False) -> tuple[str, ...]:
-        """Return the name of each replica's node in a file or a networkx graph; otherwise the replicas' numbers.
+        """Return the name of each replica's node in the graph or else in the matrix file; otherwise its number.
 
         With `full` these are the names that a network's files use: not shortened, and labels in place of numbered ids.
         """
         if isinstance(self.graph, CustomGraph):
-            return self.graph.names() if full else tuple(map(shown, self.graph.names()))
-        return _read(self, full)[1] if is_file_name(self.graph) else tuple(map(str, range(self.n)))
+            names = self.graph.names() if full else tuple(map(shown, self.graph.names()))
+        else:
+            names = _read(self, full)[1] if is_file_name(self.graph) else indices(self.n)
+        return _labels(self) if names == indices(self.n) else names
 
     def files(self) -> tuple[Path, ...]:
         """Return the files of the graph and of the mixing matrix, if any."""
@@ -274,9 +279,21 @@ def _weighted(graph: nx.Graph[int], topology: Topology) -> csr_array:
     if rule and rule.__module__.startswith("topologies."):
         return rule(graph)
     csr = _exact(csr_array(rule(graph))) if rule else matrix_from_file(topology.weights)
+    if _labels(topology) != indices(topology.n):
+        order = positions(topology.node_names(full=True), _labels(topology), topology.weights)
+        csr = csr[order][:, order].sorted_indices()
     csr = with_exact_rows(with_exact_columns(csr))
     check_mixing_matrix(csr, graph, allow_disconnected=topology.allow_disconnected, sums=sums_in(csr))
     return csr
+
+
+@cached_by_content
+def _labels(topology: Topology) -> tuple[str, ...]:
+    """Return the labels of the rows of the matrix file; without one for each node, the indices."""
+    with suppress(OSError, ValueError):  # `matrix` reports a wrong file
+        if len(labels := read_columns(readable(topology.weights, [".csv"]))[1]) == topology.n:
+            return labels
+    return indices(topology.n)
 
 
 def _weighted_edges(topology: Topology) -> list[WeightedEdge]:

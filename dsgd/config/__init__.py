@@ -29,7 +29,7 @@ from dsgd.storage.safe_yaml import read_file
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
-from dsgd.training.settings.lost_values import warn_of_overrides
+from dsgd.training.settings.lost_values import states_n, warn_of_overrides
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate
 from dsgd.training.settings.parameters import with_preset_components
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
@@ -204,6 +204,8 @@ def _run(given: Mapping[str, Any]) -> Run:
         problems.append(f"task: missing; expected one of {', '.join(TASKS)}")
     # A schedule that is an object does not show if its rate was typed, so the warning is given here and not by `Run`.
     values = {"learning_rate": Constant(), **values}
+    if "topology" in values and not states_n(given):  # the run's clients may set it
+        values["topology"] = given["topology"]
     problems += _refusals(values)
     if problems:
         raise ConfigError(*problems)

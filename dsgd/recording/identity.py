@@ -29,7 +29,7 @@ from dsgd.storage.files import json_in
 from dsgd.storage.identity_file import names_in
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import IDENTITY
-from dsgd.training.node_names import data_orders, is_by_position, matched_clients, node_names
+from dsgd.training.node_names import data_orders, is_by_position, matched_clients, matches_all_or_none, node_names
 from dsgd.training.provenance.fingerprint import digest_of, own_files, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
@@ -69,6 +69,7 @@ class Identity:
     node_names: Sequence[str] = ()
     clients: Sequence[str] = ()
     assignment: str = ""
+    pairs_names: bool = False  # a client has the node of its name even if other names differ
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
@@ -83,6 +84,7 @@ def identity_of(run: Run) -> Identity:
         "node_names": node_names(run),
         "clients": matched_clients(run),
         "assignment": assignment_of(run),
+        "pairs_names": not matches_all_or_none(run.task),
     }
     run = without_network(run)
     sources = dict(own_files((run, run.scheme)))
@@ -228,5 +230,5 @@ def recorded_identity(path: Path) -> Identity:
     validation = str(content.get("validation", ""))
     fits = content.get("fits_outputs") is True
     nodes: dict[str, Any] = {key: names_in(content, key) for key in ("node_names", "clients")}
-    nodes["assignment"] = str(content.get("assignment", ""))
+    nodes |= {"assignment": str(content.get("assignment", "")), "pairs_names": content.get("pairs_names") is True}
     return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"), **nodes)

@@ -19,13 +19,13 @@ from dsgd.data.clients import shard_names
 from dsgd.data.partition import ByColumn, IndexLists
 from dsgd.data.representatives import source_of
 from dsgd.declarations import declared
-from dsgd.errors import KnobError, UserError, bad_value
+from dsgd.errors import KnobError, UserError
 from dsgd.training.task import Task, marked, mini_batches
 from topologies import NetworkProfile, Schedule
 from topologies.arguments import about
 from topologies.formats.named_edges import shown
 from topologies.networks import Custom
-from topologies.node_names import covers, differences, indices, label, listed, names_of, positions, reordering
+from topologies.node_names import differences, indices, label, listed, names_of, pairing, reordering
 
 
 class NameSources(Protocol):
@@ -42,6 +42,7 @@ class NameSources(Protocol):
 @dataclass(frozen=True)
 class _TaskTraits:
     _by_position: bool = False  # no setting: it is True for a folder or pickle of dsgd 0.5 or earlier
+    _all_or_none: bool = False  # likewise for dsgd 0.6, where a single other name placed all clients by position
     _absent_clients: tuple[str, ...] = ()  # those of the data for which the task stands in
 
 
@@ -57,13 +58,6 @@ def node_names(run: NameSources) -> tuple[str, ...]:
 def node_label(run: NameSources, node: int) -> str:
     """Return a node's index for a message, with its name if it has one, as in "2 (Tokyo)"."""
     return label(node_names(run), node)
-
-
-def node_index(names: Sequence[str], name: str) -> int:
-    """Return the index of the node with this name. Raise KnobError if there is none."""
-    if not covers(names, [name]):
-        raise bad_value("replica", name, f"an index, or one of {listed(names)}" if names else "an index from 0 on")
-    return positions([name], names, "the run")[0]
 
 
 def placed_clients(run: NameSources) -> tuple[str, ...]:
@@ -141,7 +135,7 @@ def warn_of_unmatched(run: NameSources) -> None:
     else:
         cause = f"the clients' names are not the graph's ({differences(names, 'the graph', clients, 'the data')})"
     pairs = [f"{shown(client)} on {shown(name)}" for name, client in zip(names, clients, strict=True) if name != client]
-    warnings.warn(f"task: {cause}, so the clients are placed in their own order: {listed(pairs)}", stacklevel=2)
+    warnings.warn(f"task: {cause}, so these clients are placed in their own order: {listed(pairs)}", stacklevel=2)
 
 
 def _has_lost_names(task: Task) -> bool:
@@ -153,8 +147,8 @@ def _has_lost_names(task: Task) -> bool:
     return bool(other.columns.owner_names)
 
 
-def may_name_clients(task: Task) -> bool:
-    """Return False if a task is known to have no named clients. This loads no data."""
+def may_name_clients(task: Task, if_custom: bool = True) -> bool:
+    """Return False if a task is known to have no named clients, and `if_custom` for a user's class. Load no data."""
     if not isinstance(task.partition, Iid):
         return isinstance(task.partition, ByColumn | IndexLists)
     source = task.data
@@ -164,7 +158,7 @@ def may_name_clients(task: Task) -> bool:
         if source_of(source) is None:
             return isinstance(source, Table) and bool(source.owner)
         source = source_of(source)
-    return True
+    return if_custom or type(source).__qualname__.startswith("data:")  # a function of --data has its own draws
 
 
 def is_by_position(task: Task) -> bool:
@@ -172,9 +166,9 @@ def is_by_position(task: Task) -> bool:
     return declared(_TaskTraits, task)._by_position
 
 
-def with_position_rule(task: Task, by_position: bool) -> Task:
-    """Return the task with the rule of dsgd 0.5, or with matching by name."""
-    return marked(task, _by_position=by_position)
+def matches_all_or_none(task: Task) -> bool:
+    """Return True if a task's clients move to the graph's nodes only if all names agree, as in dsgd 0.6."""
+    return declared(_TaskTraits, task)._all_or_none
 
 
 def standing_in(task: Task, clients: Sequence[str]) -> Task:
@@ -182,12 +176,16 @@ def standing_in(task: Task, clients: Sequence[str]) -> Task:
     return marked(task, _absent_clients=tuple(clients)) if clients else task
 
 
+def client_names(task: Task) -> tuple[str, ...]:
+    """Return the clients' names in the data's order; empty if they have none. This loads the data."""
+    with suppress(OSError, UserError):  # the run reports wrong data where it needs them
+        return shard_names(task.partition, task.data.load())
+    return ()
+
+
 def _listed_clients(run: NameSources) -> tuple[str, ...]:
     """Return the clients' names in the data's order; empty unless there is one client for each node."""
-    clients: tuple[str, ...] = ()
-    if may_name_clients(run.task):
-        with suppress(OSError, UserError):  # the run reports wrong data where it needs them
-            clients = shard_names(run.task.partition, run.task.data.load())
+    clients = client_names(run.task) if may_name_clients(run.task) else ()
     return clients if len(clients) == run.topology.n else ()
 
 
@@ -195,5 +193,9 @@ def _order(run: NameSources, clients: Sequence[str]) -> list[int]:
     if not clients or is_by_position(run.task):
         return []
     with about("topology"):
-        order = reordering(names_of(run.topology) or indices(len(clients)), clients)
+        names = names_of(run.topology)
+        order = reordering(names or indices(len(clients)), clients)
+    both_have_names = bool(names) and clients != indices(len(clients))
+    if both_have_names and not order and not matches_all_or_none(run.task):
+        order = pairing(names, clients)
     return [] if order == sorted(order) else order

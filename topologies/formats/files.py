@@ -73,7 +73,7 @@ GRAPH_FORMATS: dict[str, Callable[[Path], NamedEdges]] = {
 MATRIX_FORMATS: dict[str, Callable[[Path], Any]] = {
     ".npy": read_array,
     ".json": read_rows,
-    ".csv": read_columns,
+    ".csv": lambda file: read_columns(file)[0],
     ".mtx": read_matrix_market,
 }
 NETWORKX = {".gexf": "read_gexf", ".g6": "read_graph6", ".s6": "read_sparse6", ".leda": "read_leda"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -10,12 +11,15 @@ from scipy.sparse import csr_array, issparse
 
 from topologies.arguments import InputError
 from topologies.connectivity import entry_rows
-from topologies.formats.tables import rows_of, separator_of
+from topologies.formats.named_edges import indices, positions
+from topologies.formats.tables import rows_of, separator_of, without_comments
 from topologies.formats.texts import first_line, read_json, read_text
 from topologies.sizes import MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+SPREADSHEET_ERROR = re.compile(r"(?<![^\n\t;,])#(N/A|[A-Z/0]+[!?])(?![^\n\t;,])")  # such as #DIV/0!
 
 
 def read_array(file: Path) -> np.ndarray:
@@ -36,24 +40,38 @@ def read_rows(file: Path) -> np.ndarray:
         raise InputError("got other JSON; expected a list of rows of numbers, all of one length") from None
 
 
-def read_columns(file: Path) -> np.ndarray:
-    """Read rows of numbers in plain text, separated by commas, semicolons, tabs or spaces.
+def read_columns(file: Path) -> tuple[np.ndarray, tuple[str, ...]]:
+    """Read rows of numbers, separated by commas, semicolons, tabs or spaces, and their labels if they have any.
 
     Unless commas separate the columns, 0,5 is a half.
     """
-    lines = [line.split("#")[0] for line in read_text(file).splitlines()]
+    lines = without_comments(SPREADSHEET_ERROR.sub(r'"\g<0>"', read_text(file)))
     separator = separator_of(lines)
     rows = [cells for _, cells in rows_of(lines, separator)] if separator else [line.split() for line in lines]
     while rows and separator and not any(cells[-1] for cells in rows):  # a separator ends each row
         rows = [cells[:-1] for cells in rows]
+    rows, labels = _without_labels([cells for cells in rows if cells])
     if separator != ",":
-        rows = [[cell.replace(",", ".") for cell in cells] for cells in rows if cells]
+        rows = [[cell.replace(",", ".") for cell in cells] for cells in rows]
     try:
-        return np.array(rows, dtype=np.float64)
+        return np.array(rows, dtype=np.float64), labels
     except ValueError as error:
-        raise InputError(
-            f"got other text ({first_line(error)}); expected a matrix of numbers alone, a row a line"
-        ) from None
+        wanted = "a matrix of numbers alone, a row a line, or with the same labels above it and before its rows"
+        raise InputError(f"got other text ({first_line(error)}); expected {wanted}") from None
+
+
+def _without_labels(rows: list[list[str]]) -> tuple[list[list[str]], tuple[str, ...]]:
+    """Split off the labels above a matrix and before its rows, as pandas and R write them."""
+    n = len(rows) - 1
+    if n < 1 or any(len(cells) != n + 1 for cells in rows[1:]):
+        return rows, ()
+    above, before = rows[0][-n:], [cells[0] for cells in rows[1:]]
+    starts_with_number = re.match(r"[-+.\d#]|(nan|inf)$", rows[0][0])
+    if starts_with_number or len(rows[0]) not in (n, n + 1) or len({*before}) < n:
+        return rows, ()
+    labels = indices(n) if {*before} == {*indices(n)} else tuple(before)
+    columns = positions(labels, above, "the first line")
+    return [[rows[1 + i][1 + j] for j in columns] for i in positions(labels, before, "the first column")], labels
 
 
 def read_matrix_market(file: Path) -> csr_array:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 import unicodedata
 from collections import Counter
@@ -137,6 +138,36 @@ def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
             if first != name:
                 pairs.append((shown(first), shown(name)))
     return pairs
+
+
+def indices(n: int) -> tuple[str, ...]:
+    """Return the numbers 0 to n - 1 as a file spells them."""
+    return tuple(map(str, range(n)))
+
+
+def has_names(nodes: object) -> bool:
+    """Return True for a list of nodes that gives some by name."""
+    return isinstance(nodes, list | tuple) and any(isinstance(node, str) for node in nodes)
+
+
+def positions(wanted: Sequence[str], known: Sequence[str], where: str) -> list[int]:
+    """Return the position of each wanted name among the known ones. Raise InputError for one that is missing."""
+    index = {normalized(name): place for place, name in enumerate(known)}
+    exact = {name: place for place, name in enumerate(known)}
+    if missing := [name for name in wanted if normalized(name) not in index]:
+        close = difflib.get_close_matches(missing[0], known, n=1)
+        hint = f"did you mean {shown(close[0])!r}?" if close else f"it has {shown(', '.join(known))}"
+        remedy = "the same names in graph and file" + ", or the file's in network.names" * (where == "the file")
+        raise InputError(f"got no node {shown(missing[0])!r} in {where} ({hint}); expected {remedy}")
+    places = [exact.get(name, index[normalized(name)]) for name in wanted]
+    if where == "the file" and len({*places}) < len(places):
+        raise InputError("got one node for two of the graph that are spelled alike; expected both")
+    return places
+
+
+def normalized(name: str) -> str:
+    number = PADDED.fullmatch(name)
+    return number[1] if number else " ".join(unicodedata.normalize("NFC", name).casefold().split())
 
 
 def in_order(names: Sequence[Hashable]) -> list[int]:

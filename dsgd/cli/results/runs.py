@@ -12,6 +12,7 @@ from dsgd.cli.results.next_commands import programs_in
 from dsgd.cli.results.run_status import Facts, facts, listed
 from dsgd.diagnosis import Symptom
 from dsgd.quantities import BEST, LISTING_COLUMNS
+from dsgd.recording.stored.opening import assignment_warnings
 from dsgd.reports.part_names import named_in
 from dsgd.reports.selection import AT_BEST, Selection, is_derived, reported_columns, selection_notes
 from dsgd.study.analysis.loading import run_labels
@@ -37,6 +38,8 @@ def show_folder(folder: Path, as_json: bool) -> None:
     if not folder.is_dir():
         raise ConfigError(f"{folder}: no such folder; expected one that dsgd runs lists")
     found = _with_selection(facts(folder))
+    if found["kind"] == "run" and (doubts := assignment_warnings(folder)):
+        found["warnings"] = [*found.get("warnings", ()), *doubts]
     output.say(*(f"warning: {one_line(text)}" for text in found.get("warnings", ())))
     text = "\n\n".join(part for part in (_shown(found), *_onward(found)) if part)
     output.show(found, text, as_json)

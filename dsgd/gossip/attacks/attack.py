@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from numbers import Integral
@@ -13,11 +13,12 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator, normal_rows
 from dsgd.errors import KnobError, bad_value
+from topologies.node_names import node_index
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-Attackers = int | tuple[int, ...]  # their number, or their nodes
+Attackers = int | tuple[int | str, ...]  # their number, or the indices or names of their nodes
 
 
 @dataclass(frozen=True)
@@ -116,15 +117,19 @@ class Attacking:
 def read_attackers(given: Any) -> Attackers:
     """Return a number of attackers, or their nodes in ascending order. Raise KnobError for anything else."""
     several = isinstance(given, list | tuple | range | set | frozenset) or np.ndim(given) == 1
-    numbers = list(given) if several else [given]
+    nodes = list(given) if several else [given]
+    names = sorted({str(node) for node in nodes if several and isinstance(node, str)})
+    numbers = [node for node in nodes if node not in names]
     whole = all(isinstance(one, Integral) and not isinstance(one, bool) and int(one) >= 0 for one in numbers)
-    if not whole or len(set(numbers)) < len(numbers):
+    if not whole or len({*numbers, *names}) < len(nodes):
         raise bad_value("attackers", given, "a whole number of at least 0, or a list of different nodes from 0 on")
-    return tuple(sorted(map(int, numbers))) if several else int(given)
+    return (*sorted(map(int, numbers)), *names) if several else int(given)
 
 
-def attackers_of(attack: Attack, n: int, seed: int) -> tuple[int, ...]:
+def attackers_of(attack: Attack, n: int, seed: int, *names: Sequence[str]) -> tuple[int, ...]:
     """Return the attackers among n nodes, ascending. A larger number keeps those that the seed draws for a smaller one.
+
+    `names` are those of the graph's nodes, and those of their clients.
 
     Raises:
         KnobError: The attack does nothing, names a node that does not exist, or leaves no honest one.
@@ -134,13 +139,15 @@ def attackers_of(attack: Attack, n: int, seed: int) -> tuple[int, ...]:
         return ()
     if not (traits.forge or traits.relabel):
         raise KnobError("", f"got {type(attack).__name__}, which does nothing; expected a method forge or relabel")
-    if isinstance(given, tuple) and given[-1] >= n:
-        raise bad_value("attackers", list(given), f"nodes from 0 to {n - 1}")
-    if (given if isinstance(given, int) else len(given)) >= n:
+    if isinstance(given, int):
+        nodes = sorted(generator(seed, "attackers").permutation(n)[:given].tolist())
+    else:
+        nodes = sorted({node_index("attackers", node, *names) for node in given})
+    if nodes[-1] >= n:
+        raise bad_value("attackers", nodes, f"nodes from 0 to {n - 1}")
+    if len(nodes) >= n:
         raise bad_value("attackers", attack.attackers, f"fewer than all {n} replicas: metrics need an honest one")
-    if isinstance(given, tuple):
-        return given
-    return tuple(sorted(generator(seed, "attackers").permutation(n)[:given].tolist()))
+    return tuple(nodes)
 
 
 def check_finite(**numbers: float) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 class Dissensus(Attacking):
     """Send each receiver what cancels the pull of its honest neighbours, so that the replicas never agree.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `strength`: the paper's epsilon; at 1 plain gossip leaves the receiver where it is, above 1 it moves away
     """
 

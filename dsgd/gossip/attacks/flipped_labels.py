@@ -18,7 +18,7 @@ class FlippedLabels(Attacking):
 
     Probabilities are reversed likewise. A position that does not count stays so.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     """
 
     def relabel(self, y: Tensor, classes: int) -> Tensor:

@@ -20,7 +20,7 @@ class LittleIsEnough(Attacking):
 
     Both are those of the m honest vectors that the receiver has, with the divisor m - 1. One vector has no deviation.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `z`: the number of standard deviations
     """
 

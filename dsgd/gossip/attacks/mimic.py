@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 class Mimic(Attacking):
     """Send a copy of one honest vector, so that its replica's data weigh too much.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `target`: the node that is copied. For a receiver that does not hear it, the next honest one by number that it
       hears is copied; after the last node comes node 0
     """

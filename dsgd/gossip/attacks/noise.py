@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 class Noise(Attacking):
     """Send Gaussian noise. Each Byzantine node draws once per communication round, for all its neighbours.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `deviation`: the standard deviation of each number
     - `centred`: add the noise to the mean of the honest vectors that the receiver has, not to 0
     """

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class SignFlip(Attacking):
     """Send the negative mean of the honest vectors that the receiver has, times a scale.
 
-    - `attackers`: their number, which the seed draws, or a list of their nodes
+    - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `scale`: 1 flips the sign; any other is the inner-product attack
     """
 

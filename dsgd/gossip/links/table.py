@@ -18,9 +18,10 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.gossip.links.links import Moment
 from topologies.arguments import about, shown
 from topologies.formats.files import named
+from topologies.formats.named_edges import has_names
 from topologies.formats.tables import check_thousands, rows_of, separator_of
 from topologies.formats.texts import read_text
-from topologies.node_names import are_indices, covers, label, names_of, positions
+from topologies.node_names import are_indices, covers, label, names_of, node_index, positions, warn_of_numbering
 from topologies.schedules import Schedule
 
 NEVER = 2**40  # the stop of an interval without one
@@ -36,7 +37,7 @@ class Table:
     """Churn from a trace: nodes are absent, or present, in given intervals of steps.
 
     A row [node, start, stop] covers the steps from start to stop - 1, and [node, start] all steps from start on. Nodes
-    and steps count from 0. In place of the rows may stand the name of a CSV file with these three columns, which may
+    and steps count from 0. In place of the rows may stand the name of a CSV file with these three columns. Both may
     call the nodes by their names in the graph, or by those of their clients.
 
     - `absent_in`: the intervals in which nodes are away; they are present in all other steps
@@ -44,8 +45,8 @@ class Table:
     - `legacy`: read the file as dsgd 0.3 did, which read step 5.000 as 5
     """
 
-    absent_in: tuple[tuple[int, ...], ...] | str = ()
-    present_in: tuple[tuple[int, ...], ...] | str = ()
+    absent_in: tuple[tuple[int | str, ...], ...] | str = ()
+    present_in: tuple[tuple[int | str, ...], ...] | str = ()
     legacy: bool = False
 
     losses = False
@@ -70,7 +71,7 @@ class Table:
     @property
     def reads_nodes(self) -> bool:
         """Return True if the intervals may depend on the graph's node names."""
-        return bool(self.files())
+        return bool(self.files()) or any(has_names(row) for row in (*self.absent_in, *self.present_in))
 
     def on(self, graph: Schedule, clients: Sequence[str] | None = None) -> Self:
         """Return an equal table that matches its file with this graph's nodes. A run calls this itself.
@@ -134,8 +135,12 @@ class Table:
     @cached_property
     def _intervals(self) -> _Intervals:
         given = self.absent_in or self.present_in
-        with about(self._knob):
-            rows = _read(Path(given), self._names, self._clients, self.legacy) if isinstance(given, str) else given
+        if isinstance(given, str):
+            with about(self._knob):
+                rows = _read(Path(given), self._names, self._clients, self.legacy)
+        else:
+            names = names_of(self._graph)
+            rows = [(node_index(self._knob, node, names, self._clients), *map(int, steps)) for node, *steps in given]
         return _Intervals(np.array([(*row, NEVER)[:3] for row in rows], dtype=np.int64))
 
 
@@ -163,15 +168,15 @@ def _passed(marks: np.ndarray, n: int, step: int) -> np.ndarray:
     return np.searchsorted(marks, np.arange(n) * (NEVER + 1) + step, side="right")
 
 
-def _rows(knob: str, given: object) -> tuple[tuple[int, ...], ...]:
+def _rows(knob: str, given: object) -> tuple[tuple[int | str, ...], ...]:
     """Return the rows of a configuration as tuples. Raise KnobError for one that is no interval."""
     rows = given.tolist() if isinstance(given, np.ndarray) else given
     if not isinstance(rows, list | tuple):
         raise bad_value(knob, given, "a list of rows such as [[0, 100, 200]], or the name of a CSV file")
     for row in rows:
-        if not (isinstance(row, list | tuple) and _is_interval(row)):
+        if not (isinstance(row, list | tuple) and _is_interval([0, *row[1:]] if has_names(row[:1]) else row)):
             raise bad_value(knob, list(row) if isinstance(row, tuple) else row, f"rows of {ROW}")
-    return tuple(tuple(map(int, row)) for row in rows)
+    return tuple((str(node) if isinstance(node, str) else int(node), *map(int, steps)) for node, *steps in rows)
 
 
 def _is_interval(row: Sequence[object]) -> bool:
@@ -214,6 +219,7 @@ def _parsed(file: Path, names: Sequence[str], clients: Sequence[str], legacy: bo
         rows.append(tuple(one or 0 for one in row))
     check_thousands(() if legacy else steps)
     if not names or are_indices(labels, names, len(names), file):
+        warn_of_numbering([str(file)], clients)
         return rows
     if covers(clients, listed := [*{*spelled}]) and not covers(names, listed):
         names = clients

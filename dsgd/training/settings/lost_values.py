@@ -48,6 +48,13 @@ def stated_values(settings: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in stated.items() if value is not None}
 
 
+def states_n(settings: Mapping[str, Any]) -> bool:
+    """Return True if settings, which may have dotted keys, give n or a graph that brings its own."""
+    graphs = [settings.get(key) for key in ("topology", "topology.graph", "topology.graph.name")]
+    n = settings.get("topology.n", settings.get("n"))
+    return any("n" in stated_values({"topology": graph, "n": n}) for graph in graphs)
+
+
 def warn_of_replace(arguments: Mapping[str, Any], run: Any) -> None:
     """Warn of the values that `run` has lost, if `dataclasses.replace` has passed these arguments."""
     if not isinstance(copied := arguments.get(COPIED), Defaulted):

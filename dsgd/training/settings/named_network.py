@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import Field, fields, is_dataclass, replace
+from itertools import product
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -15,19 +16,23 @@ from dsgd.errors import KnobError
 from dsgd.gossip.links import Links, Table, Together
 from dsgd.gradients import ALL_GRADIENTS
 from dsgd.gradients.gradient import GradientTraits
-from dsgd.training.node_names import NameSources, clients_of, matched_clients
+from dsgd.training.node_names import NameSources, clients_of, matched_clients, node_names
 from dsgd.training.settings.parts import PLAIN, built, named
 from dsgd.training.settings.registry import name_of
-from dsgd.training.settings.run_subclasses import is_namesake
+from dsgd.training.settings.run_subclasses import is_namesake, later_setting
 from dsgd.training.settings.traits import FileTraits
-from topologies import NETWORKS, Mean, NetworkProfile, Schedule, Speeds
+from topologies import NETWORKS, Explicit, Mean, NetworkProfile, Schedule, Speeds
 from topologies.arguments import about, knob_of
 from topologies.clock import all_reduce_seconds, transfer_of
-from topologies.networks import Custom
+from topologies.formats.named_edges import has_names
+from topologies.networks import BY_LINK, BY_NODE, Custom
+from topologies.node_names import are_indices, names_of, warn_of_numbering
 from topologies.rates import sample
-from topologies.schedules import gossips
+from topologies.schedules import gossips, topology_of
 
 T = TypeVar("T")
+NODE_LISTS = ("stragglers", "attackers", "absent_in", "present_in")  # parameters that list some nodes
+VALUE_LISTS = (*BY_NODE, *BY_LINK, "probability", "on", "off")  # and those that may list a value for each node
 
 
 def read_network(given: Any, path: str = "network") -> Any:
@@ -42,19 +47,37 @@ def read_network(given: Any, path: str = "network") -> Any:
 
 def on_graph(part: T, graph: Schedule, clients: Sequence[str] | None = None) -> T:
     """Return a network or links whose files are matched with the nodes of this graph, and with any new clients."""
-    if isinstance(part, Together) and any(table.files() for table in tables_in(part)):
+    if isinstance(part, Together) and any(table.reads_nodes for table in tables_in(part)):
         return cast("T", replace(part, parts=tuple(on_graph(one, graph, clients) for one in part.parts)))
     return cast("T", part.on(graph, clients)) if isinstance(part, Custom | Table) else part
 
 
 def on_nodes(part: Any, run: NameSources) -> Any:
-    """Return a network or links whose files are matched with a run's nodes. Only files make it load the data."""
+    """Return a network or links whose files and names are matched with a run's nodes. Only these load the data."""
     clients: Sequence[str] = ()
-    if isinstance(part, Custom) and part.files():
+    if isinstance(part, Custom) and (part.files() or has_names(part.stragglers)):
         clients = matched_clients(run)
-    elif any(table.files() for table in tables_in(part)):
+    elif any(table.reads_nodes for table in tables_in(part)):
         clients = clients_of(run)  # also in an older folder, since dsgd 0.5 refused their names here
     return on_graph(part, run.topology, clients)
+
+
+def warn_of_indices(run: Any) -> None:
+    """Warn where a custom graph or a list goes by index, and the nodes' names have other numbers."""
+    inner = gossips(run.topology, 0)[1]
+    graph = topology_of(inner)
+    is_custom = isinstance(inner, Explicit) or (graph and (graph.files() or not isinstance(graph.graph, str)))
+    sources = ["topology"] if is_custom and not names_of(inner) else []
+    links = run.links.parts if isinstance(run.links, Together) else (run.links,)
+    parts = [("network", run.network), ("attack", later_setting(run, "attack")), *(("links", part) for part in links)]
+    for (setting, part), knob in product(parts, (*NODE_LISTS, *VALUE_LISTS)):
+        if not isinstance(values := getattr(part, knob, None), tuple):
+            continue
+        nodes = [value[0] if isinstance(value, tuple) else value for value in values]
+        numbers = [str(node) for node in nodes if not isinstance(node, str)]
+        if knob in VALUE_LISTS or (numbers and are_indices(numbers, node_names(run), run.n, f"{setting}.{knob}")):
+            sources.append(f"{setting}.{knob}")
+    warn_of_numbering(sources, clients_of(run) if sources else ())
 
 
 def tables_in(links: Links) -> list[Table]:

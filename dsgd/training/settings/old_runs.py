@@ -5,10 +5,10 @@ from typing import Any
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
-from dsgd.training.node_names import may_name_clients, with_position_rule
+from dsgd.training.node_names import may_name_clients
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.part_checks import in_words, is_part
-from dsgd.training.task import pretraining_for, with_rule
+from dsgd.training.task import marked, pretraining_for, with_rule
 
 # Fields and properties that 0.2.0 lacked, and that no subclass can keep for itself as those of run_subclasses.py.
 LATER_FIELDS = ("links", "network")
@@ -34,7 +34,9 @@ def restore_pickle(run: Any, state: dict[str, Any]) -> None:
     vars(run).update(state)
     vars(run)["network"] = on_graph(run.network, run.topology)  # dsgd 0.3 pickled it without the graph
     if not vars(run).pop("_matches_clients", False) and may_name_clients(run.task):  # a pickle of dsgd 0.5 or earlier
-        vars(run)["task"] = with_position_rule(run.task, by_position=True)
+        vars(run)["task"] = marked(run.task, _by_position=True)
+    if not vars(run).pop("_pairs_names", False) and may_name_clients(run.task):  # a pickle of dsgd 0.6 or earlier
+        vars(run)["task"] = marked(run.task, _all_or_none=True)
     is_old = not vars(run).pop("_has_sampling_rule", False)  # a pickle of dsgd 0.4 or earlier
     if is_old and not run._has_shuffled_data():
         vars(run)["task"] = with_rule(run.task, legacy=True)

@@ -25,6 +25,7 @@ _PHRASES: dict[Any, tuple[str, str]] = {
     str: ("a string", "strings"),
     str | int: ("a name or a whole number", "names or whole numbers"),
     tuple[int, ...]: ("a list of whole numbers", "lists of whole numbers"),
+    tuple[int | str, ...]: ("a list of names or whole numbers", "lists of names or whole numbers"),
     NoneType: ("null", "null"),
 }
 

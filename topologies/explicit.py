@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 MOST_ENTRIES = 16_000  # nonzero weights that fit into a configuration
 MOST_CHARACTERS = 200_000  # of the annotations with edge attributes that fit beside them
+LABELLED = "labelled"  # an annotation: the names are the labels of a DataFrame
 
 
 @dataclass(frozen=True)
@@ -67,6 +68,7 @@ class Explicit:
             given: A graph, which gets the weights `auto`; or W as an array or sparse matrix (n, n).
 
         Replicas are numbered in the order of the nodes' names: as numbers if all are whole numbers, else as text.
+        The rows of a DataFrame keep their order, and their labels name the nodes.
         """
         annotations, drops_attributes = "", False
         if isinstance(given, CustomGraph):
@@ -82,7 +84,7 @@ class Explicit:
                 drops_attributes = are_unequal(edges.weighted())
             csr = auto(graph)
         else:
-            _warn_of_labels(given)
+            given, annotations = _without_labels(given)
             matrix: Any = given if issparse(given) else np.asarray(given)
             csr = square(matrix)
             csr = with_exact_rows(with_exact_columns(with_exact_sums(csr.astype(np.float64), csr.dtype)))
@@ -129,10 +131,13 @@ class Explicit:
         return _matrix(self)
 
 
-def _warn_of_labels(matrix: Any) -> None:
+def _without_labels(matrix: Any) -> tuple[Any, str]:
+    """Return a matrix, and the annotations that name its nodes by the rows of a DataFrame. Its columns follow these."""
     pandas = sys.modules.get("pandas")
-    if pandas and isinstance(matrix, pandas.DataFrame) and all(isinstance(label, str) for label in matrix.index):
-        warn("topology: the labels of the DataFrame are ignored; list any clients in the order of its rows")
+    names = [*matrix.index] if pandas and isinstance(matrix, pandas.DataFrame) else []
+    if {*map(type, names)} != {str} or len({*names}) < len(names):
+        return matrix, ""
+    return matrix[names] if {*matrix.columns} == {*names} else matrix, json.dumps({"names": names, LABELLED: True})
 
 
 def _entries(spec: Explicit) -> csr_array:

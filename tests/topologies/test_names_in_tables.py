@@ -82,3 +82,9 @@ def test_a_label_without_a_column_is_named(tmp_path):
 def test_labels_from_0_are_indices(tmp_path):
     file = written(tmp_path, ",1,0,2\n1,.25,.25,.5\n0,.5,.5,0\n2,.25,.25,.5")
     assert Topology(nx.complete_graph(CITIES), 3, file).matrix().toarray().tolist() == W.tolist()
+
+
+def test_the_labels_of_a_data_frame_name_the_nodes():
+    frame = pytest.importorskip("pandas").DataFrame(W, CITIES, CITIES)
+    schedule = Explicit.of(frame[sorted(CITIES)])
+    assert (names_of(schedule), schedule(0).toarray().tolist()) == (CITIES, W.tolist())

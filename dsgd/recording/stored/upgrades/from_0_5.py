@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from dsgd.recording.identity import LEGACY, Parts
 from dsgd.recording.stored.evidence import Evidence
@@ -12,6 +12,7 @@ from dsgd.recording.stored.upgrades.from_0_4 import Rule
 from dsgd.storage.files import read_if_intact
 from dsgd.storage.node_file import read_node_data
 from dsgd.storage.run_folder import jsonable
+from dsgd.storage.run_record import flat
 from dsgd.training.node_names import clients_of, data_orders, is_by_position, matches_all_or_none, may_name_clients
 from dsgd.training.provenance.corrections import numbers_on
 from dsgd.training.provenance.fingerprint import digest_of
@@ -19,6 +20,7 @@ from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_files
 from dsgd.training.task import marked
 from topologies import NetworkProfile, Schedule
+from topologies.explicit import LABELLED, Explicit
 from topologies.formats.files import is_file_name
 from topologies.networks import Custom
 from topologies.node_names import names_of, pairing
@@ -61,10 +63,16 @@ def _with_assignment(run: Run, old: bool) -> Run:
     return replace(run, task=marked(run.task, _by_position=old)) if changes else run
 
 
+def _has_labels(run: Run) -> bool:
+    return isinstance(run.topology, Explicit) and bool(run.topology.annotation(LABELLED))
+
+
 def _with_pairing(run: Run, old: bool) -> Run:
     if matches_all_or_none(run.task) == old:
         return run
     changed = replace(run, task=marked(run.task, _all_or_none=old))
+    if old and _has_labels(run):  # dsgd 0.6 ignored them
+        return replace(changed, topology=replace(cast("Explicit", run.topology), annotations=""))
     return run if old and clients_of(changed) == clients_of(run) else changed
 
 
@@ -74,7 +82,8 @@ def _name_sources(config: Mapping[str, Any], parts: Parts) -> str:
     while isinstance(task.get("source"), Mapping):
         task = task["source"]
     files = sorted(filter(is_file_name, (config.get("network") or {}).values()))
-    return digest_of(jsonable([task.get("name"), task.get("sha256"), config["topology"], files]))
+    graph = {key: value for key, value in flat(config["topology"]).items() if key != "schedule.annotations"}
+    return digest_of(jsonable([task.get("name"), task.get("sha256"), graph, files]))
 
 
 NODES = Rule(
@@ -87,9 +96,9 @@ NODES = Rule(
 )
 PAIRING = replace(
     NODES,
-    concerns=lambda run: may_name_clients(run.task) and bool(names_of(run.topology)),
+    concerns=lambda run: _has_labels(run) or (may_name_clients(run.task) and bool(names_of(run.topology))),
     apply=_with_pairing,
     is_new=lambda identity: identity.pairs_names,
     warning="keeps the assignment of dsgd 0.6 and earlier, which placed all clients by position if one name was not "
-    "the graph's. To match the names that agree, train in a new folder",
+    "the graph's, and ignored a DataFrame's labels. To match the names that agree, train in a new folder",
 )

@@ -54,7 +54,8 @@ def kind(hint: Any) -> str:
     if get_origin(hint) is dict:
         return "mapping"
     if get_origin(hint) is tuple:
-        return f"list of {kind(arguments[0]).removeprefix('a ').removeprefix('an ')}"
+        item = kind(arguments[0]).removeprefix("a ").removeprefix("an ")
+        return f"list of ({item})" if get_origin(arguments[0]) in (Union, UnionType) else f"list of {item}"
     return SPELLED.get(hint) or f"`{PARTS.get(hint, getattr(hint, '__name__', str(hint)))}`"
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import warnings
 from bisect import bisect
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -344,14 +343,18 @@ class ListedRows:
         example = np.full(self.in_file, -1)
         example[self.rows] = np.arange(len(self.rows))
         listed = self.lists.shards(example, n, seed)
-        rows = np.concatenate(listed)
-        if (lost := np.count_nonzero(example[rows] < 0)) and rows.max() < len(self.rows):
-            warnings.warn(
-                f"{self.lists.file}: got numbers that may count the training examples; they mean the data's rows, and "
-                f"{lost} of those listed are left out, since they are tested on or dropped",
-                stacklevel=2,
-            )
         return tuple(np.sort(example[some][example[some] >= 0]) for some in listed)
+
+    def doubt(self, n: int) -> str:
+        """Return a warning if the n lists seem to count the training examples, and lose rows by that; else empty."""
+        rows = np.concatenate(self.lists.shards(np.arange(self.in_file), n, 0))
+        lost = np.count_nonzero(~np.isin(rows, self.rows))
+        if not lost or rows.max() >= len(self.rows):
+            return ""
+        return (
+            f"{self.lists.file}: got numbers that may count the training examples; they mean the data's rows, and "
+            f"{lost} of those listed are left out, since they are tested on or dropped"
+        )
 
 
 @dataclass(frozen=True, eq=False)

@@ -7,6 +7,7 @@ no digest sees, such as a file that the module reads. `fits_outputs` says that t
 the module's outputs, which end in the `activation`. `outline` is what `dsgd.load` compares a module with.
 `sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
 `node_names` and `clients` name each node and its data, and `assignment` is the digest of how they were matched.
+`corrections` names those since 0.6.0 that the run was trained with.
 A run of dsgd's own parts on shuffled built-in data, without node names, has no such file.
 """
 
@@ -29,7 +30,8 @@ from dsgd.storage.files import json_in
 from dsgd.storage.identity_file import names_in
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import IDENTITY
-from dsgd.training.node_names import data_orders, is_by_position, matched_clients, matches_all_or_none, node_names
+from dsgd.training.node_names import data_orders, is_by_position, matched_clients, node_names
+from dsgd.training.provenance.corrections import data_corrections, recorded_corrections
 from dsgd.training.provenance.fingerprint import digest_of, own_files, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
@@ -69,13 +71,14 @@ class Identity:
     node_names: Sequence[str] = ()
     clients: Sequence[str] = ()
     assignment: str = ""
-    pairs_names: bool = False  # a client has the node of its name even if other names differ
+    corrections: Sequence[str] = ()
+    has_corrected_data: bool = False  # then the folder needs its `corrections`, even if it has nothing else
 
     def record(self) -> dict[str, Any]:
         """Return the content of the file; empty if the configuration says all."""
-        if not (self.parts or self.numbers or self.sampling or self.node_names):
+        if not (self.parts or self.numbers or self.sampling or self.node_names or self.has_corrected_data):
             return {}
-        return {name: value for name, value in vars(self).items() if name != "damage"}
+        return {name: value for name, value in vars(self).items() if name not in ("damage", "has_corrected_data")}
 
 
 def identity_of(run: Run) -> Identity:
@@ -84,7 +87,8 @@ def identity_of(run: Run) -> Identity:
         "node_names": node_names(run),
         "clients": matched_clients(run),
         "assignment": assignment_of(run),
-        "pairs_names": not matches_all_or_none(run.task),
+        "corrections": recorded_corrections(run),
+        "has_corrected_data": any(data_corrections(run)),
     }
     run = without_network(run)
     sources = dict(own_files((run, run.scheme)))
@@ -229,6 +233,6 @@ def recorded_identity(path: Path) -> Identity:
         return Identity(damage=f"{file}: got the sampling rule {sampling!r}; expected {SEEDED} or {LEGACY}")
     validation = str(content.get("validation", ""))
     fits = content.get("fits_outputs") is True
-    nodes: dict[str, Any] = {key: names_in(content, key) for key in ("node_names", "clients")}
-    nodes |= {"assignment": str(content.get("assignment", "")), "pairs_names": content.get("pairs_names") is True}
+    nodes: dict[str, Any] = {key: names_in(content, key) for key in ("node_names", "clients", "corrections")}
+    nodes["assignment"] = str(content.get("assignment", ""))
     return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"), **nodes)

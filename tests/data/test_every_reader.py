@@ -5,6 +5,8 @@ sets need the package datasets, which `make real-packages` has.
 """
 
 import json
+from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from torch.utils.data import DataLoader, Subset, SubsetRandomSampler, TensorData
 import dsgd
 from dsgd import data as readers
 from dsgd.data import IndexLists, from_hugging_face, from_torch, per_replica, with_validation
+from dsgd.data.derived.source_rows import user_rows
 from dsgd.data.returned import source_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -182,7 +185,7 @@ def test_an_error_in_split_data_names_the_users_row(reader):
 
 def test_an_error_in_a_lazy_split_names_the_users_row():
     with pytest.raises(dsgd.UserError, match=f"of a subset, {MARKED} of its data set"):
-        source_of((BROKEN, Y), LAZY).load().train.x[:]
+        source_of(TensorDataset(torch.tensor(BROKEN), torch.tensor(Y)), LAZY).load().train.x[:]
 
 
 def test_an_error_in_a_shuffled_loader_names_no_row():
@@ -309,3 +312,66 @@ def test_the_readers_of_hugging_face_match_classes_by_name():
     by_hand = test.with_transform(lambda rows: rows | {"label": [2 - label for label in rows["label"]]})
     for same in (test, by_hand):
         assert from_torch(splits["train"], same).load().test.y.tolist() == Y.tolist()
+
+
+@contextmanager
+def as_0_6():
+    """Write folders that count index lists, classes and validation splits as dsgd 0.6.0 did."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dsgd.training.task.is_renumbered", lambda data: False)
+        patch.setattr("dsgd.training.provenance.corrections.is_renumbered", lambda data: False)
+        patch.setattr("dsgd.data.conversion.class_labels.common_classes", lambda declared, trained: {})
+        patch.setattr("dsgd.data.adapters.frames.validated_by", lambda splits, train, test: None)
+        patch.setattr("dsgd.recording.identity.recorded_corrections", lambda run: [])
+        patch.setattr("dsgd.storage.host.__version__", "0.6.0")
+        yield
+
+
+def listed_fifth():
+    Path("lists.json").write_text(json.dumps([[*range(20)], [*range(20, 48)]]))
+    return run_on(dsgd.Task((X, Y), IndexLists("lists.json")))
+
+
+CORRECTED = {
+    "keeps the shards of dsgd 0.6": listed_fifth,
+    "numbers of their ClassLabel": lambda: run_on(from_torch(Encoded(frame()), Encoded(frame(ROWS[Y > 0])))),
+    "validation split was ignored": lambda: run_on(from_hugging_face(three(frame), x="x")),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", CORRECTED)
+def test_older_folders_keep_their_numbers_and_sweeps_retrain(fault, capsys):
+    with as_0_6():
+        history = dsgd.train(CORRECTED[fault](), out="old").history
+        dsgd.sweep(CORRECTED[fault](), seed=[0], out="sweep")
+    run = CORRECTED[fault]()
+    for reopen in (partial(dsgd.load, "old", run), partial(dsgd.train, run, out="old", resume=True)):
+        assert reopen().history == history
+        assert fault in capsys.readouterr().err
+
+    for _ in ("trains", "reuses"):
+        new = dsgd.train(run, out="new", resume=True)
+        dsgd.sweep(run, seed=[0], out="sweep")
+    assert fault not in capsys.readouterr().err
+    assert new.history != history
+    assert len([*Path("sweep/runs").iterdir()]) == 2
+
+
+@pytest.mark.slow
+def test_an_older_folder_continues_on_its_shards():
+    with as_0_6():
+        dsgd.train(listed_fifth(), out="old")
+        uninterrupted = dsgd.train(listed_fifth(), steps=3)
+    continued = dsgd.train(listed_fifth(), steps=3, out="old", resume=True)
+    torch.testing.assert_close(continued.params, uninterrupted.params, rtol=0, atol=0)
+
+
+def test_the_data_in_an_older_pickle_keep_their_rows():
+    for reader in ("a random fifth", "groups"):
+        data = READERS[reader]().load()
+        rows = data.train.x[:, 0].astype(int)
+        unshuffled = rows if data.train.owners is None else [*range(1, N, 2), *sorted(SAMPLED)]
+        description = replace(data.description, rows=tuple(unshuffled))
+        old = replace(data, train=replace(data.train, columns=readers.Columns()), description=description)
+        assert user_rows(old)[0].tolist() == rows.tolist()

@@ -20,7 +20,7 @@ from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
 from dsgd.training.provenance.corrections import corrections
-from dsgd.training.validation.fit import sampler_of
+from dsgd.training.validation.fit import check, sampler_of
 from tests.helpers.tables import AB, V, advised, in_order, write
 from topologies import graph_from_file
 
@@ -83,7 +83,7 @@ def test_index_lists_that_may_count_the_training_examples_cause_a_warning():
     Path("lists.json").write_text(json.dumps([[*range(10)], [*range(10, 19)]]))
     run = Run(task=Task(Table(write()), IndexLists("lists.json")), n=2, batch_size=2)
     with pytest.warns(UserWarning, match="they mean the data's rows"):
-        sampler_of(run, run.task.data.load())
+        check(run)
 
 
 def test_index_lists_do_not_follow_rows_that_a_wrapper_may_have_moved():

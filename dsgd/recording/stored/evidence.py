@@ -27,6 +27,7 @@ from dsgd.storage.run_record import Record
 from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.clock.stopwatch import Timeline
+from dsgd.training.provenance.corrections import CLASS_NAMES, FAULTS, data_corrections
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
@@ -131,6 +132,12 @@ class Evidence:
     def doubt_of_data(self, run: Run) -> str:
         """Return why a run's table or loader can give other examples although it is unchanged; else empty."""
         return from_0_2.doubt_of_data(self.release, run)
+
+    def doubt_of_classes(self, run: Run) -> str:
+        """Return why a run's unchanged data have other labels than the folder's; else empty. This loads the data."""
+        if CLASS_NAMES in self.identity.corrections or CLASS_NAMES not in data_corrections(run):
+            return ""
+        return f"in dsgd {self.release}, {FAULTS[CLASS_NAMES]}; for corrected numbers, train the run in a new folder"
 
 
 def check_bytes(record: Record, run: Run, ledger: Ledger, timeline: Timeline) -> None:

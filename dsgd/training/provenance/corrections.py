@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
 
 from dsgd.algorithms.outer_step import Slowmo
 from dsgd.algorithms.traits import is_built_in
+from dsgd.data import DataSource, EmergingClasses, InputNoise, Regression, Validated, ValidatedOn
 from dsgd.data.adapters.custom import Own as OwnData
+from dsgd.data.adapters.frame_sources import OWN_VALIDATION
+from dsgd.data.conversion.class_labels import MATCHED
 from dsgd.data.conversion.padding import NO_ID
 from dsgd.data.conversion.token_labels import SHIFTED_UNASKED
+from dsgd.data.derived.source_rows import is_renumbered
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.partition import IndexLists
+from dsgd.data.representatives import source_of
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.ensemble.process_state import filtered_warnings
@@ -24,11 +31,13 @@ from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import ModelTraits, is_users
 from dsgd.models.sim_bn import SimBn
 from dsgd.storage.weight_files import read_weight_file
+from dsgd.training.node_names import matches_all_or_none
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.problems import REFUSALS
+from dsgd.training.task import counts_examples
 from dsgd.training.validation.module_check import replaces_loss
 from dsgd.training.validation.warm_start import staying_local
 from topologies import Mean, Schedule
@@ -41,6 +50,10 @@ LOCAL_STABILITY = "local parameters have no stability prediction"
 FLOAT64_DATA = "float64 runs keep float64 data"
 OWN_LOSS = "a model's own loss is the judge"
 WARM_START = "a warm start takes the saved run's model"
+USER_ROWS = "index lists mean the user's rows"
+PAIRED_NAMES = "a client has the node of its name even if other names differ"
+CLASS_NAMES = "classes are matched by name"
+VALIDATION_SPLIT = "a validation split is treated as the test split is"
 FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
     "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
     "bytes are those sent": "bytes_sent did not count what is sent",
@@ -56,22 +69,29 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     FLOAT64_DATA: "dtype=float64 rounded the data to float32",
     OWN_LOSS: "the model trained on another loss than its own",
     WARM_START: "pretraining=saved began from the plain mean of the replicas, which was not the saved run's model",
+    CLASS_NAMES: "classes were matched by the numbers of their ClassLabel, not by its names",
+    VALIDATION_SPLIT: "the validation split was ignored, or not transformed as the test split was",
 }
 # The rows of `corrections` that each release lacks.
+OF_DATA = {CLASS_NAMES, VALIDATION_SPLIT}
 LACKING = {
-    "0.1": FAULTS.keys(),
-    "0.2": FAULTS.keys(),
-    "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS, WARM_START},
-    "0.4": {WARM_START},
-    "0.5": {WARM_START},
+    "0.1": {*FAULTS},
+    "0.2": {*FAULTS},
+    "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS, WARM_START, *OF_DATA},
+    "0.4": {WARM_START, *OF_DATA},
+    "0.5": {WARM_START, *OF_DATA},
+    "0.6": OF_DATA,
 }
 
 
 def faults(run: Run, release: str) -> dict[str, str]:
     """Return what a release, such as 0.2.0, did wrongly in runs of this kind, by the name of each correction."""
     lacking = LACKING.get(".".join(release.split(".")[:2]))
-    rows = _of_warm_start(run) if lacking == {WARM_START} else corrections(run)  # the others load data and modules
-    return {name: FAULTS[name] for name in rows if name in lacking} if lacking else {}
+    if not lacking:
+        return {}
+    is_recent = lacking <= {WARM_START, *OF_DATA}  # the other corrections build modules
+    rows = chain(_of_warm_start(run), data_corrections(run)) if is_recent else corrections(run)
+    return {name: FAULTS[name] for name in rows if name in lacking}
 
 
 def corrections(run: Run) -> Iterator[str]:
@@ -115,6 +135,50 @@ def corrections(run: Run) -> Iterator[str]:
     if run.network_decides and reads_differently(run.network, run.topology):
         yield "nodes are matched by name"  # not in FAULTS: an upgrade warns whenever such a folder is read
     yield from _of_warm_start(run)
+    yield from data_corrections(run)
+    if has_renumbered_lists(run):
+        yield USER_ROWS  # not in FAULTS either
+
+
+def recorded_corrections(run: Run) -> list[str]:
+    """Return the corrections since 0.6.0 that a new folder records, so that it differs from one that lacks them."""
+    names = sorted(OF_DATA)
+    if not counts_examples(run.task):
+        names.append(USER_ROWS)
+    if not matches_all_or_none(run.task):
+        names.append(PAIRED_NAMES)
+    return names
+
+
+def data_corrections(run: Run) -> Iterator[str]:
+    """Yield the corrections since 0.6.0 that change a run's data."""
+    try:
+        data = run.task.data.load()
+    except (OSError, ValueError):  # missing data are reported where they are needed
+        return
+    if MATCHED in data.description.notes:
+        yield CLASS_NAMES
+    if data.validation is not None and _has_corrected_validation(run.task.data):
+        yield VALIDATION_SPLIT
+
+
+def _has_corrected_validation(source: DataSource) -> bool:
+    """Return True if the validation split of these data is a reader's, or passes a wrapper that changes examples."""
+    if isinstance(source, Validated | ValidatedOn):
+        return False
+    if isinstance(source, InputNoise | EmergingClasses) or (isinstance(source, Regression) and source.standardise):
+        return True
+    if hasattr(source_of(source), "load"):
+        return _has_corrected_validation(source_of(source))
+    return OWN_VALIDATION in source.load().description.notes
+
+
+def has_renumbered_lists(run: Run) -> bool:
+    """Return True if a run's index lists mean other examples than they did in dsgd 0.6."""
+    if isinstance(run.task.partition, IndexLists) and not counts_examples(run.task):
+        with suppress(OSError, ValueError):  # missing data are reported where they are needed
+            return is_renumbered(run.task.data.load())
+    return False
 
 
 def _of_warm_start(run: Run) -> Iterator[str]:

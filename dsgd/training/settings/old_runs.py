@@ -36,7 +36,7 @@ def restore_pickle(run: Any, state: dict[str, Any]) -> None:
     if not vars(run).pop("_matches_clients", False) and may_name_clients(run.task):  # a pickle of dsgd 0.5 or earlier
         vars(run)["task"] = marked(run.task, _by_position=True)
     if not vars(run).pop("_pairs_names", False) and may_name_clients(run.task):  # a pickle of dsgd 0.6 or earlier
-        vars(run)["task"] = marked(run.task, _all_or_none=True)
+        vars(run)["task"] = marked(run.task, _all_or_none=True, _counts_examples=True)
     is_old = not vars(run).pop("_has_sampling_rule", False)  # a pickle of dsgd 0.4 or earlier
     if is_old and not run._has_shuffled_data():
         vars(run)["task"] = with_rule(run.task, legacy=True)

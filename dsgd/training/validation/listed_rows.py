@@ -1,7 +1,8 @@
-"""The line that says before training how index lists count, where dsgd trains on only some of the user's rows."""
+"""Say before training how index lists count, where dsgd trains on only some of the user's rows."""
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -18,11 +19,25 @@ if TYPE_CHECKING:
 def listed_rows_lines(runs: Iterable[Run]) -> list[str]:
     """Return one line if the index lists of any of the runs can name rows that are not trained on."""
     for run in runs:
-        if not isinstance(run.task.partition, IndexLists):
-            continue
-        with suppress(OSError, ValueError):  # the run reports wrong data
-            listed = counting_rows(run.task, run.task.partition, run.task.data.load())
-            if isinstance(listed, ListedRows) and (unused := listed.in_file - len(np.unique(listed.rows))):
+        with suppress(OSError, ValueError):  # the run reports wrong data and lists
+            listed = _listed_rows(run)
+            if listed is None or listed.doubt(run.n):  # the warning says it
+                continue
+            if unused := listed.in_file - len(np.unique(listed.rows)):
                 counting = f"{listed.lists.file} counts all {listed.in_file:,} rows of your data, from 0"
                 return [f"note: {counting}; the {unused:,} that are held out or dropped join no shard"]
     return []
+
+
+def warn_of_listed_rows(run: Run) -> None:
+    """Warn if a run's index lists seem to count the training examples."""
+    listed = _listed_rows(run)
+    if listed and (doubt := listed.doubt(run.n)):
+        warnings.warn(doubt, stacklevel=2)
+
+
+def _listed_rows(run: Run) -> ListedRows | None:
+    if not isinstance(run.task.partition, IndexLists):
+        return None
+    partition = counting_rows(run.task, run.task.partition, run.task.data.load())
+    return partition if isinstance(partition, ListedRows) else None

@@ -50,14 +50,14 @@ class Rule:
         apply: Returns a run with the old behaviour, or with the new one; the same object if that changes nothing.
         is_new: Returns True if a folder has recorded the new behaviour.
         subject: Names what the rule acts on, given a run's configuration and code. In a sweep, runs with one subject
-            share the behaviour.
+            share the behaviour. With None they share nothing, and a sweep retrains its old runs.
         warning: Follows the name of a folder that keeps the old behaviour.
     """
 
     concerns: Callable[[Run], bool]
     apply: Callable[[Run, bool], Run]
     is_new: Callable[[Identity], bool]
-    subject: Callable[[Mapping[str, Any], Parts], str]
+    subject: Callable[[Mapping[str, Any], Parts], str] | None
     warning: str
 
     def is_old_in(self, evidence: Evidence) -> bool | None:
@@ -133,7 +133,7 @@ def with_trained_losses(records: Sequence[Record]) -> list[Record]:
     activations: dict[str, str | None] = {}
     for index, record in enumerate(records):
         with suppress(KeyError, TypeError, AttributeError):  # a damaged configuration
-            subject, evidence = LOSS.subject(record.config, {}), Evidence(record.path)
+            subject, evidence = _model_with_default_loss(record.config, {}), Evidence(record.path)
             may_be_custom = "sha256" in record.config["model"] or "plugins" in record.config
             is_old = LOSS.is_old_in(evidence) if subject and may_be_custom else None
             if is_old:

@@ -14,7 +14,7 @@ from dsgd.storage.node_file import read_node_data
 from dsgd.storage.run_folder import jsonable
 from dsgd.storage.run_record import flat
 from dsgd.training.node_names import clients_of, data_orders, is_by_position, matches_all_or_none, may_name_clients
-from dsgd.training.provenance.corrections import numbers_on
+from dsgd.training.provenance.corrections import PAIRED_NAMES, numbers_on
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_files
@@ -98,7 +98,7 @@ PAIRING = replace(
     NODES,
     concerns=lambda run: _has_labels(run) or (may_name_clients(run.task) and bool(names_of(run.topology))),
     apply=_with_pairing,
-    is_new=lambda identity: identity.pairs_names,
+    is_new=lambda identity: PAIRED_NAMES in identity.corrections,
     warning="keeps the assignment of dsgd 0.6 and earlier, which placed all clients by position if one name was not "
     "the graph's, and ignored a DataFrame's labels. To match the names that agree, train in a new folder",
 )

@@ -52,6 +52,8 @@ def closest(word: str, names: Iterable[str]) -> str | None:
         numbers = [re.findall(r"\d+", spelling) for spelling in (word, name)]
         if all(numbers) and numbers[0] != numbers[1]:  # resnet34 is not resnet32
             continue
+        if word != name and (word.endswith(name) or word.startswith(f"{name}_")):  # femnist, eval_batch_size
+            continue
         least = 0.65 if word[:2] == name[:2] != "--" and abs(len(word) - len(name)) < 2 else 0.8
         if sorted(word) == sorted(name) or difflib.SequenceMatcher(None, word, name).ratio() >= least:
             return name

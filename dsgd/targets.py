@@ -20,10 +20,10 @@ import re
 import warnings
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from difflib import get_close_matches
 from typing import Any
 
 from dsgd.errors import InputError, bad_value
+from dsgd.glossary import closest
 from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of
 
 Row = Mapping[str, Any]
@@ -227,10 +227,14 @@ def column_of(runs: Collection[Sequence[Row]], name: str) -> str:
 
 
 def did_you_mean(given: Any, names: Collection[str]) -> str:
-    """Return a hint at the names that end with a wrong one, or else at the closest; empty if none is close."""
+    """Return a hint at the names that end with a wrong one, or else at its spelling or completion; else empty."""
     if not isinstance(given, str):
         return ""
-    close = [name for name in names if name.endswith((f".{given}", f"_{given}"))] or get_close_matches(given, names, 1)
+    close = [name for name in names if name.endswith((f".{given}", f"_{given}"))]
+    if not close and (misspelt := closest(given, names)):
+        close = [misspelt]
+    if not close:
+        close = sorted(name for name in names if name.startswith(given))[:1]
     return f" (did you mean {' or '.join(close[:3])}?)" if close else ""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
@@ -187,7 +188,7 @@ def _corrected(
 
     arguments = _Arguments(keywords, signature(run).parameters, own, swept="{grid}" in usage)
     has_other_form = is_file or (is_mapping and usage.startswith("dsgd.train("))
-    if arguments.has_twice or not (arguments.is_changed or has_other_form):
+    if arguments.has_twice or arguments.splits_mapping or not (arguments.is_changed or has_other_form):
         return "", arguments.notes
     return arguments.call(usage, whole_run), arguments.notes
 
@@ -215,13 +216,16 @@ class _Arguments:
             if key.partition(".")[0] not in keys:
                 self.notes.append(f"{key} is no setting of a run; help(dsgd.Run) and help(dsgd.train) list all.")
 
+        destinations = defaultdict(set)
         for typed, (key, text) in zip(guessed, translation.settings.items(), strict=True):
             name = {"--data": "task"}.get(key, key.removeprefix("--"))
+            destinations[typed.partition(".")[0]].add(name.partition(".")[0])
             source = _literal(flat[typed]) if text == guessed[typed] else _source(text)
             self.settings[name] = f"[{source}]" if name == "track" and not source.startswith("[") else source
             # A list inside a component's mapping would not be swept, so only the user's own mappings stay such.
             if swept and "." in name and typed in keywords:
                 self.dotted.append(name)
+        self.splits_mapping = any(len(names) > 1 for names in destinations.values())
         self.has_twice = len({*self.own, *self.settings}) < len(self.own) + len(flat)
         typed_sources = {key: _literal(value) for key, value in flat.items()}
         self.is_changed = self.settings != typed_sources or not self.own.keys() <= {*keywords}
@@ -243,7 +247,7 @@ def _literal(value: Any) -> str:
     """Write a value as Python, and an object as three dots."""
     if type(value) in (list, tuple, range) and len(value) <= 20:  # the list of `dsgd.named` would lose its names
         items = ", ".join(map(_literal, value))
-        return f"({items},)" if type(value) is tuple else f"[{items}]"
+        return f"({items}{',' * (len(value) == 1)})" if type(value) is tuple else f"[{items}]"
     if isinstance(value, Mapping):
         return _dict({key: _literal(one) for key, one in value.items()})
     return repr(value) if value is None or isinstance(value, str | int | float) else "..."

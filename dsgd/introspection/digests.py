@@ -120,7 +120,8 @@ class Reading:
             homes = {holder} | {first for alias, first in self.aliases if alias == holder}
             for name, members in product(homes, own_code.members_read(code, variable)):
                 for member in members:
-                    if name + member not in parts:  # a method, a property or a missing key
+                    is_key = member.startswith("[") and any(part.startswith(f"{name}[") for part in parts)
+                    if name + member not in parts and not is_key:  # a method or a property
                         break
                     name += member
                 used.add(name)

@@ -65,6 +65,7 @@ def compared(source):
         "CONFIG.get('beta')",
         "CONFIG.get('beta', 1)",
         "NESTED['train']['beta']",
+        "CONFIG.get('absent', 1) * CONFIG['beta']",
         "config.args.beta",
         "[args.beta for _ in x]",
         "aliased.second",

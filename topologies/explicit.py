@@ -134,10 +134,15 @@ class Explicit:
 def _without_labels(matrix: Any) -> tuple[Any, str]:
     """Return a matrix, and the annotations that name its nodes by the rows of a DataFrame. Its columns follow these."""
     pandas = sys.modules.get("pandas")
-    names = [*matrix.index] if pandas and isinstance(matrix, pandas.DataFrame) else []
-    if {*map(type, names)} != {str} or len({*names}) < len(names):
+    if not (pandas and isinstance(matrix, pandas.DataFrame)):
         return matrix, ""
-    return matrix[names] if {*matrix.columns} == {*names} else matrix, json.dumps({"names": names, LABELLED: True})
+    names = [*map(str, matrix.index)]
+    if names == [*map(str, range(len(names)))] or len({*names}) < len(names):
+        return matrix, ""
+    matrix = matrix.rename(columns=str)  # read_csv makes numbers of the rows' labels, and text of the columns'
+    if {*matrix.columns} == {*names}:
+        matrix = matrix[names]
+    return matrix, json.dumps({"names": names, LABELLED: True})
 
 
 def _entries(spec: Explicit) -> csr_array:

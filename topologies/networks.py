@@ -147,7 +147,7 @@ class Custom:
             for node in self.stragglers:
                 if not isinstance(node, str):
                     whole_number("stragglers", node, least=0)
-        elif not 0 <= finite_number("stragglers", self.stragglers) < 1:
+        elif isinstance(self.stragglers, str) or not 0 <= finite_number("stragglers", self.stragglers) < 1:
             raise bad_value("stragglers", self.stragglers, "a fraction in [0, 1), or a list of nodes such as [0]")
 
     def files(self) -> tuple[Path, ...]:

@@ -20,7 +20,7 @@ from dsgd.data.partition import ByColumn, IndexLists
 from dsgd.data.representatives import source_of
 from dsgd.declarations import declared
 from dsgd.errors import KnobError, UserError
-from dsgd.training.task import Task, marked, mini_batches
+from dsgd.training.task import Task, brings_examples, marked, mini_batches
 from topologies import NetworkProfile, Schedule
 from topologies.arguments import about
 from topologies.formats.named_edges import shown
@@ -158,7 +158,7 @@ def may_name_clients(task: Task, if_custom: bool = True) -> bool:
         if source_of(source) is None:
             return isinstance(source, Table) and bool(source.owner)
         source = source_of(source)
-    return if_custom or type(source).__qualname__.startswith("data:")  # a function of --data has its own draws
+    return if_custom or brings_examples(source)  # a function of --data has its own draws
 
 
 def is_by_position(task: Task) -> bool:

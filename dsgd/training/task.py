@@ -75,6 +75,11 @@ class _TaskTraits:
     _counts_examples: bool = False  # likewise, for a folder of dsgd 0.6 or earlier
 
 
+def brings_examples(value: object) -> bool:
+    """Return True for a task of `--data`, whose pickle holds its examples."""
+    return type(value).__qualname__.startswith("data:")
+
+
 def has_legacy_rule(task: Task) -> bool:
     """Return True if a task, which may be a custom one, samples as dsgd 0.4 did."""
     return declared(_TaskTraits, task)._legacy

@@ -86,5 +86,8 @@ def test_labels_from_0_are_indices(tmp_path):
 
 def test_the_labels_of_a_data_frame_name_the_nodes():
     frame = pytest.importorskip("pandas").DataFrame(W, CITIES, CITIES)
+    numbered = frame.set_axis([4, 2, 5]).set_axis(["4", "2", "5"], axis=1)
+    assert names_of(Explicit.of(numbered)) == ("4", "2", "5")
+    assert names_of(Explicit.of(frame.reset_index(drop=True))) == ()
     schedule = Explicit.of(frame[sorted(CITIES)])
     assert (names_of(schedule), schedule(0).toarray().tolist()) == (CITIES, W.tolist())

@@ -104,11 +104,6 @@ def _task(function: Callable[..., Any], label: str) -> type:
     return make_dataclass(label, knobs, frozen=True, namespace=methods)
 
 
-def brings_examples(value: object) -> bool:
-    """Return True for a task of `--data`, whose pickle holds its examples."""
-    return type(value).__qualname__.startswith("data:")
-
-
 def load_data(function: Callable[..., Any], label: str, values: Mapping[str, Any], home: ModuleType | None) -> DataSet:
     """Call a data function. As in a script, it continues the random numbers of its file, which may have set a seed."""
     import torch

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from inspect import signature
 from numbers import Integral
-from operator import itemgetter
+from operator import itemgetter, methodcaller
 from typing import Any
 
 import numpy as np
@@ -51,6 +51,8 @@ def source_of(value: Any, reader: Mapping[str, Any] | None = None) -> DataSource
         return converted
     if pairs := _client_pairs(value):
         return _read(_each(pairs, itemgetter(0)), _each(pairs, itemgetter(1)), options)
+    if by_split := _by_split(value):
+        return _of_mapping(by_split, options)
     if isinstance(value, Mapping):
         return _of_mapping(value, options)
 
@@ -81,7 +83,7 @@ def is_data_mapping(value: Mapping[Any, Any]) -> bool:
     """Return True if a mapping holds data by split or by client, and False for a task's name and parameters."""
     if "name" in value and isinstance(value.get("train"), str):  # a task's parameter that names a split
         return False
-    return "train" in value or ("name" not in value and bool(_client_pairs(value)))
+    return "train" in value or ("name" not in value and bool(_client_pairs(value) or _by_split(value)))
 
 
 def _of_mapping(splits: Mapping[str, Any], options: Mapping[str, Any]) -> DataSource:
@@ -182,6 +184,17 @@ def _client_pairs(value: Any) -> PerClient:
     return value if has_pairs else []
 
 
+def _by_split(value: Any) -> dict[str, PerClient]:
+    """Return each split of all clients, if a list or mapping has a mapping of splits for each client; else nothing."""
+    if not isinstance(value, Mapping | list):
+        return {}
+    entries = value.values() if isinstance(value, Mapping) else value
+    if not all(isinstance(entry, Mapping) and _is_split(entry.get("train")) for entry in entries):
+        return {}
+    names = dict.fromkeys(name for entry in entries for name in entry)
+    return {name: _each(value, methodcaller("get", name)) for name in names}
+
+
 def _is_pair(value: Any) -> bool:
     return isinstance(value, tuple) and len(value) == 2
 
@@ -217,18 +230,19 @@ def _validated(train: Any, validation: Any, test: Any, options: Mapping[str, Any
 def _with_held_out(whole: Any, options: Mapping[str, Any]) -> Own:
     import torch
 
-    origin = Origin()
     if not options.get("lazy"):
-        whole = [*items_of(_examples(whole), "train", options.get("limit"), origin)]
+        origin = Origin()
+        examples = _examples([*items_of(_examples(whole), "train", options.get("limit"), origin)])
     elif is_loader(whole):
         raise bad_value("reader.lazy", True, "a Dataset, or loaders for train and test")
-    examples = _examples(whole)
-    if options.get("lazy"):
+    else:
+        examples = _examples(whole)
         origin = Origin(np.arange(len(examples)), len(examples))
+    unsplit = whole if is_loader(whole) else examples  # a loader's examples are in its sampler's order
     if len(examples) < 5:
         raise InputError(f"got {len(examples)} examples, too few to hold out a fifth; {EXPECTED}")
     train, test = torch.utils.data.random_split(examples, [0.8, 0.2], torch.Generator().manual_seed(0))
-    with naming_rows(lambda: from_torch(examples, examples, **options)):
+    with naming_rows(lambda: from_torch(unsplit, examples, **options)):
         source = from_torch(train, test, **options)
     return _with_rows(source, Origin(origin.rows[train.indices], origin.size), "tested on a random fifth")
 

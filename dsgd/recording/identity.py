@@ -7,7 +7,7 @@ no digest sees, such as a file that the module reads. `fits_outputs` says that t
 the module's outputs, which end in the `activation`. `outline` is what `dsgd.load` compares a module with.
 `sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
 `node_names` and `clients` name each node and its data, and `assignment` is the digest of how they were matched.
-`corrections` names those since 0.6.0 that the run was trained with.
+`corrections` lists the corrections since 0.6.0 that the run was trained with.
 A run of dsgd's own parts on shuffled built-in data, without node names, has no such file.
 """
 

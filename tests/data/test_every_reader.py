@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
-from torch.utils.data import DataLoader, Subset, SubsetRandomSampler, TensorDataset, default_collate
+from torch.utils.data import ConcatDataset, DataLoader, Subset, SubsetRandomSampler, TensorDataset, default_collate
 
 import dsgd
 from dsgd import data as readers
@@ -29,6 +29,7 @@ ROWS = np.arange(N)
 X = np.stack([ROWS, ROWS == MARKED], axis=1).astype(np.float32)
 Y = ROWS % 3
 NAMES = np.array(["ant", "bee", "cat"])
+WORDS = np.array(["one", "two", "none"])  # in sorted order these have other numbers than in Y
 ALL = TensorDataset(torch.tensor(X), torch.tensor(Y))
 TEST = Subset(ALL, range(6))
 HALVES = Subset(ALL, range(30)), Subset(ALL, range(30, N))
@@ -58,16 +59,21 @@ def sampled(dataset=ALL, rows=SAMPLED):
     return DataLoader(dataset, 7, sampler=SubsetRandomSampler(rows))
 
 
-def frame(rows=ROWS, x=X):
-    return {"x": x[rows].tolist(), "label": NAMES[Y[rows]].tolist()}
+class Generators:
+    def __iter__(self):
+        return (iter(SAMPLED[start::3]) for start in range(3))
 
 
-def texts(rows=ROWS):
-    return {"input_ids": X[rows].astype(int).tolist(), "label": NAMES[Y[rows]].tolist()}
+def frame(rows=ROWS, x=X, names=NAMES):
+    return {"x": x[rows].tolist(), "label": names[Y[rows]].tolist()}
+
+
+def texts(rows=ROWS, names=NAMES):
+    return {"input_ids": X[rows].astype(int).tolist(), "label": names[Y[rows]].tolist()}
 
 
 def table():
-    labels = np.where(ROWS == 3, "", NAMES[Y])  # one row is dropped
+    labels = np.where(ROWS == 3, "", WORDS[Y])  # one row is dropped
     lines = [f"{row},{X[row, 1]},{labels[row]}\n" for row in ROWS]
     Path("rows.csv").write_text("row,mark,label\n" + "".join(lines))
     return readers.Table("rows.csv", "label", x=("row", "mark"), standardise=False, missing="drop")
@@ -97,6 +103,12 @@ def real(name, reader):
     return pytest.param(reader, id=name, marks=pytest.mark.thorough)
 
 
+def encoded_clients():
+    """The first client has one class, so the second numbers it in another way. Both have 30 rows."""
+    first = frame(ROWS[:30]) | {"label": ["one"] * 30}
+    return [Encoded(first), Encoded(frame(ROWS[30:], names=WORDS))]
+
+
 LAZY = {"lazy": True}
 READERS = {
     "train and test": lambda: source_of((ALL, TEST)),
@@ -105,6 +117,8 @@ READERS = {
     "a fifth of a sampler": lambda: source_of(sampled()),
     "three splits": lambda: source_of((sampled(), TEST, TEST)),
     "a shuffling loader with a collator": lambda: from_torch(DataLoader(ALL, 7, True, collate_fn=collate), TEST),
+    "a sampler of negative indices": lambda: from_torch(sampled(rows=[row - N for row in SAMPLED]), TEST),
+    "batches that are generators": lambda: from_torch(DataLoader(ALL, batch_sampler=Generators()), TEST),
     "a sampler": lambda: from_torch(sampled(), TEST),
     "a lazy sampler": lambda: from_torch(sampled(), TEST, lazy=True),
     "clients": lambda: per_replica(HALVES, TEST),
@@ -112,8 +126,9 @@ READERS = {
     "clients with a limit": lambda: per_replica(HALVES, TEST, limit=20),
     "clients with samplers": lambda: per_replica([sampled(half, range(4, 30)) for half in HALVES], TEST),
     "groups": lambda: source_of((ALL, TEST, {"north": [*range(1, N, 2)], "south": SAMPLED})),
-    "frames": lambda: from_hugging_face({"train": frame(), "test": frame(ROWS[:6])}, x="x"),
-    "a tenth of texts": lambda: from_hugging_face(texts()),
+    "frames": lambda: from_hugging_face({"train": frame(names=WORDS), "test": frame(ROWS[:6], names=WORDS)}, x="x"),
+    "a tenth of texts": lambda: from_hugging_face(texts(names=WORDS)),
+    "clients that number their classes": lambda: per_replica(encoded_clients(), Encoded(frame(names=WORDS))),
     "table": table,
     "libsvm": libsvm,
     "arrays": arrays,
@@ -123,12 +138,13 @@ READERS = {
     "long tail": lambda: readers.LongTail(per_replica(HALVES, TEST), 20, 0.7, split=1),
     "a function's split": lambda: source_of(with_validation(source_of((X, Y)), 5).load()),
 }
+WITH_WORDS = ("frames", "a tenth of texts", "clients that number their classes", "table", "validated table", "a folder")
 EVERY_READER = pytest.mark.parametrize(
     "reader",
     [
         *(pytest.param(reader, id=name) for name, reader in READERS.items()),
         real("a tenth of a folder", lambda: saved(train=hub(frame()))),
-        real("a folder", lambda: saved(train=hub(frame()), test=hub(frame(ROWS[1:3])))),
+        real("a folder", lambda: saved(train=hub(frame(names=WORDS)), test=hub(frame(ROWS[:2], names=WORDS)))),
         real("a tenth of tokenised texts", lambda: from_hugging_face(hub(texts()))),
     ],
 )
@@ -139,7 +155,7 @@ def run_on(source, **settings):
 
 
 @EVERY_READER
-def test_a_marked_row_keeps_its_number_and_its_class(reader, capsys):
+def test_a_marked_row_keeps_its_number_and_its_class(reader, capsys, request):
     source = reader()
     trained = {*source.load().train.x[:][:, 0].astype(int).tolist()}
     assert MARKED in trained
@@ -152,9 +168,9 @@ def test_a_marked_row_keeps_its_number_and_its_class(reader, capsys):
     result = dsgd.train(listed)
     assert capsys.readouterr().err.count(f"lists.json counts all {N} rows") == (len(trained) < N)
     assert [shard.tolist() for shard in result.nodes.indices] == [[MARKED], sorted(trained - {MARKED})]
-    label = result.nodes.class_counts[0].argmax()
-    classes = source.load().description.classes
-    assert (classes[label] if classes else str(label)) in (NAMES[Y[MARKED]], str(Y[MARKED]))
+    assert result.nodes.class_counts[0].sum() == 1
+    label = result.preprocessing.classes[result.nodes.class_counts[0].argmax()]
+    assert label == (WORDS[Y[MARKED]] if request.node.callspec.id in WITH_WORDS else Y[MARKED])
 
 
 @pytest.mark.slow
@@ -188,10 +204,11 @@ def test_an_error_in_a_lazy_split_names_the_users_row():
         source_of(TensorDataset(torch.tensor(BROKEN), torch.tensor(Y)), LAZY).load().train.x[:]
 
 
-def test_an_error_in_a_shuffled_loader_names_no_row():
+@pytest.mark.parametrize("read", [source_of, partial(from_torch, test=TEST)])
+def test_an_error_in_a_shuffled_loader_names_no_row(read):
     loader = sampled(TensorDataset(torch.tensor(BROKEN), torch.tensor(Y)))
     with pytest.raises(dsgd.UserError, match="train, the sampler's draw"):
-        from_torch(loader, TEST)
+        read(loader)
 
 
 def three(split):
@@ -223,6 +240,31 @@ def test_a_declared_validation_split_is_used(reader):
     # Images are standardised, by one linear map for all splits.
     assert (first[1] - first[0][0]) / (first[0][1] - first[0][0]) == pytest.approx([40, 41, 43], abs=0.01)
     assert data.validation.y.tolist() == Y[[40, 41, 43]].tolist()
+
+
+@pytest.mark.parametrize("split", [dict, real("datasets", hub)])
+def test_a_long_validation_text_changes_no_other_split(split):
+    def of_lengths(lengths, labels):
+        ids = [[1] * length for length in lengths]
+        return split({"input_ids": ids, "attention_mask": ids, "label": NAMES[labels].tolist()})
+
+    splits = {"train": of_lengths([2, 3, 4], [0, 1, 2]), "test": of_lengths([5, 2, 2], [0, 1, 2])}
+    alone = from_hugging_face(splits).load()
+    with pytest.warns(UserWarning, match="validation: dsgd leaves out 1 of 3 texts"):
+        data = from_hugging_face(splits | {"validation": of_lengths([9, 3, 2], [1, 2, 1])}).load()
+    assert (data.sha256, data.arguments, data.open_padding) == (alone.sha256, alone.arguments, alone.open_padding)
+    assert np.array_equal(data.train.x, alone.train.x)
+    assert data.validation.shape == data.train.shape
+    assert data.validation.y.tolist() == [2, 1]
+
+
+def test_each_client_may_bring_its_three_splits():
+    splits = three(lambda rows: Subset(ALL, rows))
+    run = dsgd.Run(task={"Lima": splits, "Oslo": splits | {"train": HALVES[1]}})
+    for data in (run.task.data.load(), source_of([splits, splits | {"train": HALVES[1]}]).load()):
+        sizes = [np.bincount(split.owners).tolist() for split in (data.train, data.validation, data.test)]
+        assert sizes == [[40, 30], [3, 3], [10, 10]]
+    assert run.n == 2
 
 
 def test_a_validation_split_chooses_the_best_model_and_is_not_in_the_hash():
@@ -297,6 +339,8 @@ def test_classes_are_matched_by_name(encoded):
         np.testing.assert_array_equal(*class_names(data, split))
     with pytest.raises(dsgd.UserError, match="lazy: got True; expected False for data sets whose ClassLabel names"):
         from_torch(encoded(frame()), others, lazy=True)
+    with pytest.raises(dsgd.UserError, match="a ConcatDataset whose parts have other ClassLabel names"):
+        from_torch(ConcatDataset([ants, others]), others)
     # A test split that has none of the names calls the same classes by other words.
     assert from_torch(others, ants).load().test.y.max() == 0
 

@@ -42,14 +42,15 @@ def of_tables(
 ) -> DataSet:
     """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`.
 
-    A validation split beside them is not part of the hash, by which the folders of dsgd 0.6 know the data.
+    A validation split beside them changes neither their examples nor the hash, by which older folders know the data.
     """
     data = _of_two_splits(splits, names, x, y, classes, settings)
     validation = tables.validated_by(splits, names[0], tables.tested_on(splits, names[1]))
     if validation is None:
         return data
     try:
-        other = _of_two_splits(splits, (names[0], validation), x, y, classes, settings)
+        longest = (data.arguments[0] if data.arguments else data.train).shape[-1]
+        other = _of_two_splits(splits, (names[0], validation), x, y, classes, replace(settings, longest=longest))
         return validated_on(data, other).with_notes(OWN_VALIDATION)
     except InputError as error:
         warnings.warn(f"task: dsgd ignores the split {validation!r} ({error})", stacklevel=3)
@@ -123,14 +124,15 @@ def _has_classes(train: Any, x: str | Sequence[str], y: str, settings: TextSetti
 
 
 def _match_classes(
-    reads: Sequence[Read], splits: Mapping[str, Any], columns: Sequence[str]
+    reads: Sequence[Read], splits: Mapping[str, Any], columns: Sequence[str], tested: Labels | None = None
 ) -> tuple[list[Read], dict[str, int]]:
-    """Apply `match_classes` to the training and test split, unless they are one."""
+    """Apply `match_classes` to the training split and the `tested` rows of the other, unless both are one."""
     if len(splits) < 2:
         return [*reads], {}
     declared = {}
-    for (name, table), read in zip(splits.items(), reads, strict=True):
-        declared[name] = declared_classes(table, np.arange(len(read.examples)), read.examples.y, columns)
+    for (name, table), read, rows in zip(splits.items(), reads, (None, tested), strict=True):
+        rows = np.arange(len(read.examples)) if rows is None else rows
+        declared[name] = declared_classes(table, rows, read.examples.y, columns)
     return match_classes(reads, declared)
 
 
@@ -187,8 +189,10 @@ def _of_texts(
     def padded(train: TokenRows, test: TokenRows) -> DataSet:
         if all(np.ndim(row.label) == 0 and row.label == UNLABELLED for row in test.rows):
             raise unlabelled(names[-1])
+        tested = _short_texts(test, settings.longest, names[-1])
+        test = replace(test, rows=[test.rows[row] for row in tested])
         parts, form = padded_texts([train, test], 1, replace(settings, inputs=inputs))
-        parts, numbers = _match_classes(parts, {name: splits[name] for name in names}, labels)
+        parts, numbers = _match_classes(parts, {name: splits[name] for name in names}, labels, tested)
         if numbers:
             form = replace(form, names=numbers, notes=(*form.notes, MATCHED))
         return of_parts(parts[0], parts[1], classes, form, tokens=True)
@@ -196,6 +200,21 @@ def _of_texts(
     if len(read) == 1:
         return _with_test(read[0], padded)
     return padded(*read).with_notes(*(f"tested on the split {name!r}" for name in names[1:] if name != "test"))
+
+
+def _short_texts(texts: TokenRows, longest: int | None, split: str) -> Labels:
+    """Return the rows of the texts with at most `longest` tokens, and warn of the others."""
+    lengths = np.array([row.numbers[IDS].shape[-1] for row in texts.rows])
+    short = np.flatnonzero(lengths <= (lengths.max() if longest is None else longest))
+    if not len(short):
+        raise InputError(f"got only texts of more than {longest} tokens; expected none longer than in train and test")
+    if len(short) < len(lengths):
+        warnings.warn(
+            f"{split}: dsgd leaves out {len(lengths) - len(short)} of {len(lengths):,} texts, which are longer than "
+            f"any training or test text; to keep them, tokenise with truncation=True and max_length={longest}",
+            stacklevel=2,
+        )
+    return short
 
 
 def random_split(rows: int) -> tuple[Labels, Labels]:

@@ -63,7 +63,7 @@ def items_of(source: Any, name: str, limit: int | None = None, origin: Origin | 
     streams = is_stream(source.dataset) if loads else not _is_indexed(source)
     seen, count, texts = set[int](), 0, False
     sampled = list[int]()
-    items = one_pass(source, name, sampled=None if streams else sampled) if loads else _items(source, name)
+    items = one_pass(source, name, sampled=sampled) if loads else _items(source, name)
     for item in islice(items, limit):
         yield item
         count, texts = count + 1, isinstance(item, Mapping) and IDS in item
@@ -81,6 +81,7 @@ def _fill_origin(origin: Origin, dataset: Any, sampled: list[int], count: int) -
     """Take a sampler's indices for the rows. Without one for each example, the rows are the order of reading."""
     origin.rows = np.array(sampled if len(sampled) == count else range(count), np.int64)
     origin.size = max(len(dataset) if _is_indexed(dataset) else 0, int(origin.rows.max(initial=-1)) + 1)
+    origin.rows[origin.rows < 0] += origin.size
 
 
 def examples_in(

@@ -102,7 +102,8 @@ def _recording(loader: Any, sampled: list[int] | None) -> Any:
     """Return a copy of a plain DataLoader that appends the indices of its batches to `sampled`; any other as it is."""
     from torch.utils import data
 
-    if sampled is None or type(loader) is not data.DataLoader or loader.batch_sampler is None:
+    has_indices = type(loader) is data.DataLoader and loader.batch_sampler is not None and not is_stream(loader.dataset)
+    if sampled is None or not has_indices:
         return loader
     return _changed(loader, batch_sampler=_RecordingSampler(loader.batch_sampler, sampled))
 
@@ -116,6 +117,8 @@ class _RecordingSampler:
         return map(self._record, self.batches)  # a generator would start the sampler later, and change its draws
 
     def _record(self, batch: Any) -> Any:
+        if isinstance(batch, Iterator):
+            batch = [*batch]
         with suppress(TypeError, ValueError):  # a data set may have other keys than numbers
             self.sampled.extend(map(int, batch))
         return batch

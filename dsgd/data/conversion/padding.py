@@ -50,12 +50,14 @@ class TextSettings:
         inputs: The keys that the model gets; by default they are found.
         pad_id: The id that pads; by default it is found.
         of_table: True for the columns of a table, False for items that were written for a model.
+        longest: The most tokens of a validation text, which must not widen the other splits; None for no limit.
     """
 
     labels: Kind
     inputs: Sequence[str] | None = None
     pad_id: int | None = None
     of_table: bool = False
+    longest: int | None = None
 
     def __post_init__(self) -> None:
         if self.pad_id is not None and not (isinstance(self.pad_id, int | np.integer) and self.pad_id >= 0):

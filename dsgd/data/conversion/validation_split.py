@@ -13,18 +13,19 @@ VALIDATION = ("validation", "val", "valid", "dev", "eval")  # the names of such 
 
 
 def validated_on(whole: DataSet, other: DataSet) -> DataSet:
-    """Return `whole`, with its hash, and the test examples of `other` for validation.
+    """Return `whole`, with its examples and their hash, and the test examples of `other` for validation.
 
     Raises:
         KnobError: The two data sets are not of one kind.
     """
-    whole, other = widened(whole, other), widened(other, whole)
+    other = widened(other, whole)
     kinds = _kind(whole), _kind(other)
     if unlike := [name for name in kinds[0] if kinds[0][name] != kinds[1][name]]:
         got, wanted = (kind[unlike[0]] for kind in reversed(kinds))
         raise KnobError("split", f"got the {unlike[0]} {got}; expected {wanted}, as the source has")
     if MATCHED in other.description.notes and MATCHED not in whole.description.notes:
-        whole = whole.with_notes(MATCHED)
+        description = replace(whole.description, classes=other.description.classes)
+        whole = replace(whole, description=description).with_notes(MATCHED)
     return replace(whole, classes=max(whole.classes, other.classes), validation=other.test)
 
 

@@ -25,7 +25,7 @@ def user_rows(data: DataSet) -> tuple[Labels, int]:
     if isinstance(train, Rows) and train.rows is not None:
         return train.rows, train.in_file
 
-    # The examples in pickles of dsgd 0.6 and earlier have no `user_rows`.
+    # Other examples are in the user's order, unless they come from a pickle of dsgd 0.6 or earlier.
     rows = np.arange(len(train))
     if len(data.description.rows) == len(train):
         rows = np.array(data.description.rows)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from numbers import Integral
 
+from dsgd.data.conversion.common_length import widened
 from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, with_split_rule
 from dsgd.data.examples import DataSet, DataSource
@@ -63,7 +64,7 @@ class ValidatedOn:
         """Load the three parts. Raise ValueError if the two data sets are not of one kind."""
         whole, other = self.source.load(), self.split.load()
         digest = sha256(f"{whole.sha256} validated on {other.sha256}".encode()).hexdigest()
-        return replace(validated_on(whole, other), sha256=digest)
+        return replace(validated_on(widened(whole, other), other), sha256=digest)
 
 
 def with_validation(data: DataSource, validation: int | DataSource) -> DataSource:

@@ -191,9 +191,9 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
 def _check_class_labels(splits: Sequence[_Split], named: Sequence[tuple[str, Any, Array]]) -> None:
     """Raise KnobError if the sources' labels would need other numbers, which only data in memory can get."""
     parts = [*splits[0].reader.parts, *splits[1].reader.parts]
-    declared = {}
-    for part, (name, source, labels) in zip(parts, named, strict=True):
-        declared[name] = declared_classes(source, part.indices, labels)
+    declared = []
+    for part, (_, source, labels) in zip(parts, named, strict=True):
+        declared.append(declared_classes(source, part.indices, labels))
     if numbers := common_classes(declared, len(splits[0].reader.parts)):
         remedy = f"give all the same numbers, such as {numbers}, by align_labels_with_mapping"
         raise bad_value("lazy", True, f"False for data sets whose ClassLabel names differ; or {remedy}")

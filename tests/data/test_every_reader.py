@@ -290,6 +290,8 @@ def test_a_derived_task_treats_the_validation_split_as_the_test_split(kind):
 def test_a_float_column_is_a_regression():
     columns = {"x": X.tolist(), "label": (ROWS / 7).tolist()}
     assert from_hugging_face({"train": columns, "test": columns}, x="x").load().targets == "numbers"
+    scored = texts() | {"label": columns["label"]}
+    assert from_hugging_face({"train": scored, "test": scored}, x="input_ids").load().tokens
     columns["label"] = [1.5, *ROWS[1:]]
     with pytest.raises(dsgd.UserError, match=r"row 0: got 1\.5 in column 'label'.*labels='numbers'"):
         from_hugging_face({"train": columns, "test": columns}, x="x")

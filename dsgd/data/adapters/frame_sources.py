@@ -114,9 +114,11 @@ def _has_classes(train: Any, x: str | Sequence[str], y: str, settings: TextSetti
     """Return True if each label is one class, by its name or its number."""
     if settings.labels != "auto" or not tables.has(train, y):
         return settings.labels in ("auto", "classes")
+    if _are_texts(train, x, settings):  # with other labels they go to the reader of texts
+        return True
     first = np.asarray(next(iter(train[y]), None), object)
     if first.size > 1:
-        return _are_texts(train, x, settings)
+        return False
     with suppress(TypeError, ValueError):  # the reader names the row
         if not isinstance(first.item(), str):
             return kind_of(np.array([*map(float, train[y])]), "auto") == "classes"

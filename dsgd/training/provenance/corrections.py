@@ -50,6 +50,7 @@ LOCAL_STABILITY = "local parameters have no stability prediction"
 FLOAT64_DATA = "float64 runs keep float64 data"
 OWN_LOSS = "a model's own loss is the judge"
 WARM_START = "a warm start takes the saved run's model"
+# Folders record the next four names, so their wording must not change.
 USER_ROWS = "index lists mean the user's rows"
 PAIRED_NAMES = "a client has the node of its name even if other names differ"
 CLASS_NAMES = "classes are matched by name"

@@ -95,8 +95,9 @@ def with_preset_components(preset: Any, changes: Mapping[str, Any]) -> dict[str,
     nested = {key: value for key, value in changes.items() if "." not in key}
     for path in sorted(changes.keys() - nested.keys()):
         nested = with_value(nested, path.split("."), changes[path])
+    components = {field.name: getattr(preset, field.name) for field in fields(preset)}
     for key, value in nested.items():
-        component = getattr(preset, key, None)
+        component = components.get(key)
         if isinstance(value, Mapping) and "name" not in value and not isinstance(component, PLAIN):
             nested[key] = part({name_of(component): type(component)}, None, change_part(component, value, key), key)
     return nested

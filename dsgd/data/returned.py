@@ -189,8 +189,11 @@ def _by_split(value: Any) -> dict[str, PerClient]:
     if not isinstance(value, Mapping | list):
         return {}
     entries = value.values() if isinstance(value, Mapping) else value
-    if not all(isinstance(entry, Mapping) and _is_split(entry.get("train")) for entry in entries):
-        return {}
+    for entry in entries:
+        train = entry.get("train") if isinstance(entry, Mapping) else None
+        # Settings pass here too, and must not import torch.
+        if train is None or isinstance(train, str) or not _is_split(train):
+            return {}
     names = dict.fromkeys(name for entry in entries for name in entry)
     return {name: _each(value, methodcaller("get", name)) for name in names}
 

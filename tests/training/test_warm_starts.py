@@ -173,11 +173,13 @@ def test_local_parameters_that_cannot_stay_are_averaged_with_a_warning():
     assert_starts_from(run_of(source="first", starts="own"), result, ["*"])
 
 
-@pytest.mark.filterwarnings("error:pretraining")
 @pytest.mark.parametrize("settings", [{"starts": "own"}, LOCAL])
-def test_the_rival_of_an_equivalence_gives_no_advice_on_local_parameters(settings):
+def test_the_rival_of_an_equivalence_gives_no_advice_on_local_parameters(settings, recwarn):
     dsgd.train(run_of(**LOCAL), out="first")
+    with pytest.warns(UserWarning, match="give starts=own"):  # a decentralized run that averages them still gets it
+        start_of(run_of(source="first", starts="mean"))
     start_of(centralized_run(run_of(source="first", **settings)))
+    assert [str(warning.message) for warning in recwarn if "pretraining" in str(warning.message)] == []
 
 
 def test_with_keep_best_a_warm_start_says_that_it_takes_the_last_model():

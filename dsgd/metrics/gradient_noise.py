@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from bdb import BdbQuit
+from dataclasses import dataclass, field
+from typing import ClassVar
 
-from dsgd.errors import check_least
+from dsgd.declarations import LATER_FIELD
+from dsgd.ensemble.gpu_errors import is_fatal
+from dsgd.errors import bad_value, check_least
 from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.numerics.probe_loss import named, probe_losses
+from dsgd.metrics.numerics.probe_loss import ProbeLoss, computes_in_float32, named, probe_losses
 
 
 @dataclass(frozen=True)
@@ -20,19 +24,41 @@ class GradientNoise:
 
     - `examples`: the number of training examples, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
+    - `twin`: measure only this twin, in float32 if the run is. If the module fails on single examples, the column
+      `gradient_variance_missing` then has the reason, and the run goes on.
     """
+
+    by_workers: ClassVar[bool] = True
 
     examples: int = 1000
     every: int | None = 0
+    twin: str = field(default="", kw_only=True, metadata=LATER_FIELD)
 
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, examples=1)
 
     def __call__(self, snapshot: Snapshot) -> Values:
+        if self.twin:
+            return self._of_twin(snapshot)
         values: Values = {}
         for name, loss in probe_losses(snapshot, self.examples).items():
-            squared = float(loss.gradients(loss.point[None]).square().sum())
-            variance = float(loss.squared_gradient_norms().mean()) - squared
-            values |= {named(name, "gradient_variance"): variance, named(name, "gradient_norm_squared"): squared}
+            values |= _columns(name, loss)
         return values
+
+    def _of_twin(self, snapshot: Snapshot) -> Values:
+        if self.twin not in snapshot.twins:
+            raise bad_value("twin", self.twin, f"one of the run's twins, {[*snapshot.twins]}")
+        loss = probe_losses(snapshot, self.examples, float64=not computes_in_float32(snapshot))[self.twin]
+        try:
+            return _columns(self.twin, loss)
+        except Exception as error:  # a user's module may raise anything for a single example
+            if isinstance(error, BdbQuit) or is_fatal(error):
+                raise
+            return {"gradient_variance_missing": str(error).partition("\n")[0]}
+
+
+def _columns(model: str, loss: ProbeLoss) -> Values:
+    squared = float(loss.gradients(loss.point[None]).square().sum())
+    variance = float(loss.squared_gradient_norms().mean()) - squared
+    return {named(model, "gradient_variance"): variance, named(model, "gradient_norm_squared"): squared}

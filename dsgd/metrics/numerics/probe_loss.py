@@ -127,6 +127,7 @@ class ProbeLoss:
 
     def squared_gradient_norms(self) -> Tensor:
         """Return |gradient of one example's loss|^2 at the model for each example, shape (N,)."""
+        import torch
         from torch.func import grad, vmap
 
         def loss(row: Tensor, x: Tensor, y: Tensor) -> Tensor:
@@ -136,8 +137,16 @@ class ProbeLoss:
             found: Tensor = grad(loss)(self.point, x, y).square().sum()
             return found
 
+        def by_kernels(x: Tensor, y: Tensor) -> Tensor:
+            points = Params(self.point.repeat(len(y), 1), self.network.layout)
+            _, gradients = Batch(self.network, x[:, None], y[:, None]).loss_and_grad(points)
+            return gradients.matrix.square().sum(dim=1)
+
         at_once = max(1, min(self._part, NUMBERS_AT_ONCE // self._of_parameters.size))
-        norms: Tensor = vmap(norm, chunk_size=at_once)(self.split.x, self.split.y)
+        if len(self.statistics):  # as in `gradients`
+            norms: Tensor = vmap(norm, chunk_size=at_once)(self.split.x, self.split.y)
+        else:  # the first call of torch.func's grad takes a second, for its imports
+            norms = torch.cat([*map(by_kernels, self.split.x.split(at_once), self.split.y.split(at_once))])
         weights = self.network.weights_of(self.split.y)
         return norms if weights is None else norms * weights.square()
 

@@ -15,10 +15,10 @@ from dsgd.algorithms import Centralized
 from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value
 from dsgd.gradients.gradient import GradientTraits
-from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, GradientNoise, Metric, StabilityEdge
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.names import with_names
-from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized
+from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized, twin_is_plain_sgd
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.recipe.learning_rates import LearningRate, Warmup
 from dsgd.training.recipe.lr_scaling import LrScaling, ScaledSchedule
@@ -50,6 +50,7 @@ class Plan:
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
     convergence. `curves` adds the test accuracy and loss during the training. `final_models` adds each test example's
     result and the sharpness at a fixed scale. `scales_schedule` puts the factor of the rate "scaled" into the schedule.
+    `gradient_variance` adds the fair twin's, where it gives centralized SGD's regulariser.
     """
 
     run: Run
@@ -67,6 +68,7 @@ class Plan:
     final_models: bool = False
     lr_factors: tuple[float, ...] = ()
     scales_schedule: bool = False
+    gradient_variance: bool = False
 
     def __post_init__(self) -> None:
         if not isinstance(self.run, Run):
@@ -155,6 +157,8 @@ class Plan:
             sharpness,
             *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
         ]
+        if self.gradient_variance and twin_is_plain_sgd(self.run):
+            metrics.append(GradientNoise(self.examples, self.every, twin=CENTRALIZED))
         # Two deviations can only be kept or swapped, so their rotated twin would be D-SGD itself.
         sam = "rotated" if self.run.n > 2 else "average_direction_sam"
         changes: dict[str, Any] = {"twins": [CENTRALIZED, sam], "fair_twins": True, "snapshot_every": 0}
@@ -238,7 +242,7 @@ def plans_of(runs: Run | Mapping[Key, Run], **options: Any) -> dict[Key, Plan]:
     plans = {}
     for key, run in with_names(runs).items():
         with naming(key):
-            plans[key] = Plan(run, extended=True, curves=True, final_models=True, **options)
+            plans[key] = Plan(run, extended=True, curves=True, final_models=True, gradient_variance=True, **options)
             _ = plans[key].runs  # a setting may refuse twins
     try:
         for plan in plans.values():

@@ -71,6 +71,12 @@ def twin_is_centralized(run: Run) -> bool:
     return run.task.data.load().targets != "positions"
 
 
+def twin_is_plain_sgd(run: Run) -> bool:
+    """True if the fair twin is SGD without momentum, whose only gradient noise is that of its mini-batches."""
+    has_plain_gradients = type(run.gradient) is Plain and not run.gradient_noise
+    return twin_is_centralized(run) and has_plain_gradients and not run.optimizer_traits.momentum
+
+
 def rival_name(run: Run) -> str:
     """Return the name of the run's rival in a sentence."""
     optimizers: dict[type, str] = {Sgd: "SGD", AdamW: "AdamW"}

@@ -1,4 +1,4 @@
-"""Continue and read the equivalence folders of earlier releases, dsgd 0.3 to 0.5."""
+"""Continue and read the equivalence folders of earlier releases, dsgd 0.3 to 0.6."""
 
 from __future__ import annotations
 
@@ -35,11 +35,15 @@ def default_folder(name: str, run: Run) -> Path:
 
 
 def candidate_plans(plans: Mapping[Key, Plan], folder: Path) -> list[Mapping[Key, Plan]]:
-    """Return the plans whose runs a folder may hold, newest first: 0.5 had no rivals, 0.4 no curves, 0.3 no sweeps."""
+    """Return the plans whose runs a folder may hold, newest first.
+
+    0.6 had no gradient variance, 0.5 no rivals, 0.4 no curves, and 0.3 no sweeps.
+    """
     if not holds_runs(folder):
         return [plans]
-    of_0_5 = {key: replace(plan, final_models=False, lr_factors=()) for key, plan in plans.items()}
-    releases = [plans, of_0_5]
+    of_0_6 = {key: replace(plan, gradient_variance=False) for key, plan in plans.items()}
+    of_0_5 = {key: replace(plan, final_models=False, lr_factors=()) for key, plan in of_0_6.items()}
+    releases = [plans, of_0_6, of_0_5]
     with suppress(KnobError):  # these releases could not scale every schedule
         of_0_4 = {key: replace(plan, curves=False, scales_schedule=True) for key, plan in of_0_5.items()}
         for plan in of_0_4.values():

@@ -23,6 +23,7 @@ from dsgd.study.equivalence.measure import EquivalenceJob
 from dsgd.study.sweeps import worker_count
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob
+from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.worker_count import automatic_workers, paying_workers
 from dsgd.training import Sgd
@@ -100,7 +101,7 @@ def test_an_equivalence_goes_by_the_time_that_it_has_measured(seconds, workers, 
         raise LookupError(automatic_workers(*arguments))
 
     monkeypatch.setenv("DSGD_MEMORY", "off")
-    monkeypatch.setattr("dsgd.study.equivalence.cost._seconds", lambda *_: seconds)
+    monkeypatch.setattr("dsgd.study.equivalence.cost._timing", lambda *_: Timing(seconds, 0.0))
     monkeypatch.setattr("dsgd.study.sweeps.trainer.automatic_workers", stop)
     job = EquivalenceJob.of(dsgd.Run(n=4, steps=2), seeds=2, batches=(), rate="fixed")
     execution = Execution(backend=LocalBackend("cpu"), workers=2, adapts_workers=True, shows_progress=True)

@@ -25,7 +25,7 @@ from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.assumptions import WEIGHTED_LOSS, broken
 from dsgd.study.equivalence.comparison_figure import comparison_of
-from dsgd.study.equivalence.cost import Cost, cost_of
+from dsgd.study.equivalence.cost import Cost, cost_of, timings_of
 from dsgd.study.equivalence.curves import curves_of
 from dsgd.study.equivalence.figure import figure_of
 from dsgd.study.equivalence.final_models import ratio_change, with_final_models
@@ -42,6 +42,7 @@ from dsgd.study.sweeps.described_runs import describe_runs, restore_runs
 from dsgd.study.sweeps.jobs import Trainer, execute
 from dsgd.study.sweeps.placement import Placed, place, plain_settings
 from dsgd.study.sweeps.settings_grid import runs_of, split_arguments
+from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run, twin_names
@@ -194,14 +195,14 @@ class EquivalenceJob:
         """Train the missing runs, and write the report unless the folder is temporary."""
         kept, folder = trainer.kept, trainer.kept.folder
         plans, placed = _prepared(self.plans, folder)
-        seconds = 0.0
+        timings: dict[str, Timing] = {}
         if kept.shows_progress:
-            cost, seconds = _cost_line(plans, _missing(placed), kept)
+            cost, timings = _cost_line(plans, placed, kept)
             say(*_of_others(placed), cost, *data_lines(placed.runs.values()))
         facts: dict[str, Any] = {"command": shlex.join(kept.command) or None, "finished": False}
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         trainer.mark(EQUIVALENCE, facts, outdated=(*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX))
-        trainer.train(placed, timed_seconds=seconds)
+        trainer.train(placed, timings=timings)
         found = _found(plans, placed.folders, None if kept.temporary else folder)
         if not kept.temporary:
             assert found.curves is not None
@@ -216,16 +217,18 @@ class EquivalenceJob:
         return found
 
 
-def _cost_line(plans: Plans, missing: Sequence[Run], store: KeptRuns) -> tuple[str, float]:
-    """Return the line that tells the cost, and the estimated seconds; 0 if there is no estimate."""
+def _cost_line(plans: Plans, placed: Placed, store: KeptRuns) -> tuple[str, dict[str, Timing]]:
+    """Return the line that tells the cost, and the estimates of the missing runs by label, if there are any."""
+    missing = _missing(placed)
     try:
-        cost = cost_of([*plans.values()], missing, store.backend)
+        timings = timings_of([*plans.values()], missing, store.backend)
+        cost = cost_of([*plans.values()], missing, store.backend, timings)
     except RuntimeError as error:
         if store.workers == 1 or not is_fatal(error):
             raise
         # The estimate takes the first GPU, and workers may find better ones.
-        return f"warning: the time cannot be estimated: {str(error).splitlines()[0]}", 0.0
-    return str(cost), cost.seconds or 0.0
+        return f"warning: the time cannot be estimated: {str(error).splitlines()[0]}", {}
+    return str(cost), {label: timings[id(run)] for label, run in placed.runs.items() if id(run) in timings}
 
 
 def estimate(plans: Plans, folder: Path, backend: Backend) -> Cost:

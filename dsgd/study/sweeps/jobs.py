@@ -30,6 +30,7 @@ from dsgd.study.run_store import RESULTS, job_kind, read_requests, read_store, r
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.placement import Placed
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds
+from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
 from dsgd.training.run import Run
 
@@ -62,12 +63,12 @@ class Trainer:
     kept: KeptRuns
     recorded: RecordedRounds | None = None
 
-    def train(self, placed: Placed, accepts_divergence: bool = True, timed_seconds: float = 0.0) -> int:
+    def train(self, placed: Placed, accepts_divergence: bool = True, timings: Mapping[str, Timing] = {}) -> int:
         """Train the runs that the folder lacks, and return their number. The options are those of `KeptRuns`."""
         if self.recorded:
             placed = self.recorded.check(placed)
         with study_progress() if self.kept.shows_progress else nullcontext(self.kept.progress) as progress:
-            kept = replace(self.kept, accepts_divergence=accepts_divergence, timed_seconds=timed_seconds)
+            kept = replace(self.kept, accepts_divergence=accepts_divergence, timings=timings)
             return replace(kept, progress=progress).train_missing(placed)
 
     def mark(self, file: str, facts: Mapping[str, Any], outdated: Iterable[str] = ()) -> None:

@@ -13,7 +13,14 @@ import numpy as np
 
 from topologies.arguments import InputError, bad_value, check_name
 from topologies.column_stochastic import mass_facts, sums_in
-from topologies.eigenvalues import DENSE, ROUNDING, dense_eigenvalues, is_symmetric, second_largest_modulus
+from topologies.eigenvalues import (
+    DENSE,
+    ROUNDING,
+    dense_eigenvalues,
+    is_symmetric,
+    second_largest_modulus,
+    smallest_eigenvalue,
+)
 from topologies.matrices import Identity, Mean, as_csr
 from topologies.topology import Topology
 from topologies.weights import ALL_WEIGHTS, rule_used
@@ -171,11 +178,12 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
         gamma: The decay for `effective_neighbours`.
 
     Returns:
-        `n`, `edges`, `weights` (the rule), `spectral_gap`, `slem`, `mixing_time`, `effective_neighbours`, `gamma` and
-        `stationary_consensus` (a dict by update order). Values are None if they are infinite, unavailable or too
-        expensive. If only the columns of W sum to 1, there are also `sums` ("columns"); `least_mass` and `most_mass`,
-        the extremes of n times the Perron vector; and `imbalance`, their ratio. If only the rows sum to 1, there is
-        `sums` ("rows"). In both cases `effective_neighbours` and `stationary_consensus` are unavailable.
+        `n`, `edges`, `weights` (the rule), `spectral_gap`, `slem`, `mixing_time`, `effective_neighbours`, `gamma`,
+        `stationary_consensus` (a dict by update order) and `smallest_eigenvalue` (of a symmetric W). Values are None if
+        they are infinite, unavailable or too expensive. If only the columns of W sum to 1, there are also `sums`
+        ("columns"); `least_mass` and `most_mass`, the extremes of n times the Perron vector; and `imbalance`, their
+        ratio. If only the rows sum to 1, there is `sums` ("rows"). In both cases `effective_neighbours` and
+        `stationary_consensus` are unavailable.
 
     >>> import networkx as nx
     >>> import topologies
@@ -197,6 +205,7 @@ def facts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None = None, gamma:
         "effective_neighbours": effective_neighbours(matrix, gamma) if cheap else None,
         "gamma": gamma,
         "stationary_consensus": {order: _finite(matrix, order) if cheap else None for order in ORDERS[:2]},
+        "smallest_eigenvalue": _smallest(matrix),
         **({} if sums == "both" else {"sums": sums}),
         **(mass_facts(matrix) if sums == "columns" else {}),
     }
@@ -211,6 +220,14 @@ def _parts(topology: Topology | nx.Graph[Any], W: AnyMatrix | None) -> tuple[int
 
 def _slem(W: AnyMatrix) -> float | None:
     return 0.0 if isinstance(W, Mean) else second_largest_modulus(as_csr(W))
+
+
+def _smallest(W: AnyMatrix) -> float | None:
+    if isinstance(W, Mean):
+        return 0.0 if W.n > 1 else 1.0
+    if W.shape[0] > MOST_NODES or not is_symmetric(as_csr(W)):
+        return None
+    return smallest_eigenvalue(as_csr(W))
 
 
 def _finite(W: AnyMatrix, order: Order) -> float | None:

@@ -130,6 +130,15 @@ def test_options_go_to_the_topologies_that_have_them(dsgd_command):
         assert dsgd_command(*words, *wrong)[0] == 2
 
 
+def test_the_smallest_eigenvalue_is_shown_for_static_symmetric_matrices_alone(dsgd_command):
+    assert re.search(r"smallest_eigenvalue +-0\.6\n", dsgd_command("topology", "show", "hypercube", "-n", "16")[1])
+    words = ["topology", "show", "one_peer_exponential,hypercube,complete,exponential", "-n", "16"]
+    rows = json.loads(dsgd_command(*words, "--json")[1])["table"]
+    assert [row["smallest_eigenvalue"] for row in rows] == [None, pytest.approx(-0.6), 0, None]
+    lines = dsgd_command(*words)[1].splitlines()[:5]
+    assert [re.split(r"  +", line)[5] for line in lines] == ["min eig", "-", "-0.6", "0", "-"]
+
+
 def test_a_schedule_is_named_like_a_graph():
     def read(*words):
         return dsgd.load_config(None, ["task=digits", "n=8", *words]).topology

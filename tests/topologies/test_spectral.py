@@ -221,6 +221,7 @@ def test_facts_of_a_ring():
         "effective_neighbours",
         "gamma",
         "stationary_consensus",
+        "smallest_eigenvalue",
     ]
     assert described["n"] == described["edges"] == 16
     assert described["weights"] == "metropolis_hastings"
@@ -232,6 +233,43 @@ def test_facts_of_a_ring():
         "consensus": pytest.approx(2.4096, abs=1e-4),
         "adapt_then_combine": pytest.approx(1.4721, abs=1e-4),
     }
+
+
+@pytest.mark.parametrize(
+    ("graph", "n", "weights", "smallest"),
+    [
+        ("ring", 16, "auto", -1 / 3),
+        ("ring", 5, "auto", (1 - 2 * np.cos(np.pi / 5)) / 3),
+        ("ring", 16, "lazy", 1 / 3),
+        ("ring", 1, "auto", 1),
+        ("complete", 1, "auto", 1),
+        ("complete", 10**6, "auto", 0),
+        ("star", 16, "auto", 0),
+        ("hypercube", 256, "auto", -7 / 9),
+        ("hypercube", 1024, "auto", -9 / 11),
+        ("hypercube", 1024, "lazy", 1 / 11),
+        ("path", 601, "auto", (1 - 2 * np.cos(np.pi / 601)) / 3),
+        ("star", 601, "auto", 0),
+    ],
+)
+def test_the_smallest_eigenvalue_is_the_closed_form(graph, n, weights, smallest):
+    assert facts(Topology(graph, n, weights))["smallest_eigenvalue"] == pytest.approx(smallest, rel=1e-9, abs=0)
+
+
+@pytest.mark.parametrize("arguments", [("ring", 4097), ("exponential", 16), ("star", 16, "uniform")])
+def test_a_very_large_or_asymmetric_matrix_has_no_smallest_eigenvalue(arguments):
+    assert facts(Topology(*arguments))["smallest_eigenvalue"] is None
+
+
+@pytest.mark.parametrize("graph", ["erdos_renyi", "binary_tree"])
+def test_the_smallest_eigenvalue_of_a_large_graph_is_the_dense_one(graph):
+    topology = Topology(graph, 601)
+    assert facts(topology)["smallest_eigenvalue"] == pytest.approx(np.linalg.eigvalsh(topology.matrix().toarray())[0])
+
+
+def test_a_smallest_eigenvalue_that_does_not_converge_is_none(monkeypatch):
+    monkeypatch.setattr("topologies.eigenvalues.MOST_STEPS", 40)
+    assert facts(Topology("path", 601))["smallest_eigenvalue"] is None
 
 
 @pytest.mark.parametrize("graph", ["ring", "star", "complete", "exponential"])

@@ -55,9 +55,9 @@ def topology_show(
 ) -> None:
     """Show the properties of a graph or schedule, or compare several.
 
-    Print a graph's mixing matrix, spectral gap, mixing time, effective neighbours and stationary consensus distance; or
-    the messages and the consensus rate per step of a schedule (a time-varying topology). With --network or --size, also
-    print the simulated wall-clock time per step, beside that of an all-reduce.
+    Print a graph's mixing matrix, spectral gap, smallest eigenvalue, mixing time, effective neighbours and stationary
+    consensus distance; or the messages and the consensus rate per step of a schedule (a time-varying topology). With
+    --network or --size, also print the simulated wall-clock time per step, beside that of an all-reduce.
 
     dsgd topology show ring,torus,one_peer_exponential -n 64 --network wan prints one row each, with the time to mix.
     """

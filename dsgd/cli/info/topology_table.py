@@ -12,7 +12,8 @@ from dsgd.cli.info.schedule import facts
 from topologies import ALL_GRAPHS, ALL_SCHEDULES, Schedule, knobs_of
 
 HEADS = {"topology": "topology", "n": "n", "messages_a_step": "messages", "most_heard": "degree", "spectral_gap": "gap"}
-HEADS |= {"mixing_time": "steps to mix", "network": "network", "seconds_a_step": "s/step", "seconds_to_mix": "s to mix"}
+HEADS |= {"smallest_eigenvalue": "min eig", "mixing_time": "steps to mix"}
+HEADS |= {"network": "network", "seconds_a_step": "s/step", "seconds_to_mix": "s to mix"}
 
 
 def applies(key: str, name: str, names: Sequence[str]) -> bool:
@@ -32,6 +33,7 @@ def rows_of(name: str, schedule: Schedule, found: Mapping[str, Any]) -> list[dic
     if "schedule" in found:
         # The rate is that of the squared distance, which for a symmetric W is the square of 1 - gap.
         found = {**found, "spectral_gap": None if found["spread_kept"] is None else 1 - found["spread_kept"] ** 0.5}
+        found["smallest_eigenvalue"] = None
     else:
         found = {**facts(schedule, name), **found, "graph": None}
     row = {"topology": name} | {key: found[key] for key in HEADS if key in found}
@@ -56,6 +58,7 @@ def described(rows: Sequence[Mapping[str, Any]], message_bytes: int | None) -> s
     ]
     notes = "messages: per step. degree: the largest in-degree in a step. gap: the spectral gap per step"
     notes += " (~ is an estimate)" * any(row["estimated"] for row in rows)
+    notes += ". min eig: the smallest eigenvalue of a static symmetric W, which sets D-SGD's stability threshold"
     notes += ". To mix is to shrink the distance to consensus to a quarter."
     graphs = {row["topology"]: row["graph"] for row in rows if row["graph"]}
     notes += "".join(f" {name} uses --graph {graph}." for name, graph in graphs.items())

@@ -79,6 +79,7 @@ class Claim:
         unavailable: How many of the measurements behind the values gave no number.
         measurements: The number of these measurements, such as snapshots or fits; by default as many as there are
             values and unavailable ones.
+        strict: True if a value on a bound is outside, as for "> 0". It matters only if all values are equal.
     """
 
     name: str
@@ -89,6 +90,7 @@ class Claim:
     criterion: str
     unavailable: int = 0
     measurements: int | None = None
+    strict: bool = False
 
     def __post_init__(self) -> None:
         if self.kind not in get_args(Kind):
@@ -120,6 +122,8 @@ class Claim:
         return len(set(self.values)) == 1 and not self.incomplete
 
     def accepts(self, value: float) -> bool:
+        if self.strict and value in (self.low, self.high):
+            return False
         return (self.low is None or value >= self.low) and (self.high is None or value <= self.high)
 
 

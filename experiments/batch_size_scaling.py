@@ -245,7 +245,9 @@ def _power(late: Results, mode: str, method: str, quantity: str, over: str = "")
 
 def _claims(settings: Settings, found: Results, late: Results) -> Iterator[Claim]:
     for mode, name, quantity, over, kind, low, high, criterion in POWERS:
-        yield between(f"mode {mode}: {name}", _power(late, mode, FIRST, quantity, over), low, high, criterion, kind)
+        powers = _power(late, mode, FIRST, quantity, over)
+        strict = 0 in (low, high) and criterion != NOT_FALLING
+        yield between(f"mode {mode}: {name}", powers, low, high, criterion, kind, strict=strict)
     slopes = found.select(method=FIRST, n=settings.n, batch=settings.local, lr=settings.lr)
     criterion = "|mean L(w_j) − L(w) − s² tr(HΞ)/2| goes as s to the power 3 ± 0.2, s a scale on the deviations"
     yield between("loss gap", slopes.final("equivalence_slope_loss_gap"), 2.8, 3.2, criterion, "instrument")

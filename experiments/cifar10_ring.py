@@ -32,6 +32,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
+from dsgd.study.claims import more_than
 from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Multistep, Run, Sgd, Task
 
@@ -211,7 +212,7 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
         yield ours.claim(f"D-SGD as published, α = {alpha:g}", "claim", theirs - margin, theirs + margin, criterion)
     skewed, even = min(settings.alphas), max(settings.alphas)
     gain = _accuracy(found, QG, skewed).minus(_accuracy(found, LOCAL, skewed)).sample
-    yield gain.claim("quasi-global above local momentum", "claim", 0.0, None, "gain at the smallest α > 0 points")
+    yield more_than("quasi-global above local momentum", gain, 0.0, "gain at the smallest α > 0 points")
     if skewed < even:
         loss = _accuracy(found, PLAIN, even).minus(_accuracy(found, PLAIN, skewed)).sample
-        yield loss.claim("skew harms D-SGD", "control", 0.0, None, "accuracy at the largest α less at the smallest > 0")
+        yield more_than("skew harms D-SGD", loss, 0.0, "accuracy at the largest α less at the smallest > 0", "control")

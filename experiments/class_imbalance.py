@@ -34,7 +34,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, more_than
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -204,28 +204,28 @@ def _gain(found: Results, group: str, method: str, base: str = SGD, place: str =
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     """The first five have the reproduction's bars; the controls come last."""
     gain, ring = partial(_gain, found), partial(_gain, found, place=RING)
-    yield at_least("Few: ImbSAM above SGD", gain(FEW, IMBSAM), 0, "Few: ImbSAM - SGD > 0")
-    yield at_least("ALL: ImbSAM above SAM", gain(ALL, IMBSAM, SAM), 0, "ALL: ImbSAM - SAM > 0")
+    yield more_than("Few: ImbSAM above SGD", gain(FEW, IMBSAM), 0, "Few: ImbSAM - SGD > 0")
+    yield more_than("ALL: ImbSAM above SAM", gain(ALL, IMBSAM, SAM), 0, "ALL: ImbSAM - SAM > 0")
     yield at_least("Many: little lost", gain(MANY, IMBSAM), -2, "Many: ImbSAM - SGD >= -2")
-    yield at_least("ALL: ImbSAM above SGD", gain(ALL, IMBSAM), 0, "ALL: ImbSAM - SGD > 0")
+    yield more_than("ALL: ImbSAM above SGD", gain(ALL, IMBSAM), 0, "ALL: ImbSAM - SGD > 0")
     twice = gain(ALL, IMBSAM_TWICE, SGD_TWICE)
-    yield at_least("ALL: ImbSAM above SGD, tail loss x 2", twice, 0, "tail loss x 2 in both: ALL: ImbSAM - SGD > 0")
+    yield more_than("ALL: ImbSAM above SGD, tail loss x 2", twice, 0, "tail loss x 2 in both: ALL: ImbSAM - SGD > 0")
     yield at_most("Few: SAM does not help", gain(FEW, SAM), 0, "Few: SAM - SGD <= 0")
     if settings.small_start:
         small = gain(FEW, IMBSAM, place=SMALL)
-        yield at_least("Few: ImbSAM above SGD, small start", small, 0, "from PyTorch's start: Few: ImbSAM - SGD > 0")
-    yield at_least("ring, Few: ImbSAM above D-SGD", ring(FEW, IMBSAM), 0, "Few: ImbSAM with global counts - D-SGD > 0")
-    yield at_least("ring, ALL: ImbSAM above SAM", ring(ALL, IMBSAM, SAM), 0, "ALL: global counts - SAM > 0")
+        yield more_than("Few: ImbSAM above SGD, small start", small, 0, "from PyTorch's start: Few: ImbSAM - SGD > 0")
+    yield more_than("ring, Few: ImbSAM above D-SGD", ring(FEW, IMBSAM), 0, "Few: ImbSAM with global counts - D-SGD > 0")
+    yield more_than("ring, ALL: ImbSAM above SAM", ring(ALL, IMBSAM, SAM), 0, "ALL: global counts - SAM > 0")
     for method, says in ((LOCAL, "local"), (SHARE, "local counts against eta / n")):
         lead = ring(ALL, IMBSAM, method)
-        yield at_least(f"ring, ALL: global counts above {says}", lead, 0, f"ALL: ImbSAM, global counts - {says} > 0")
+        yield more_than(f"ring, ALL: global counts above {says}", lead, 0, f"ALL: ImbSAM, global counts - {says} > 0")
     kept = ring(ALL, IMBSAM).minus(gain(ALL, IMBSAM).over(2))
     words = "ALL: the gain of ImbSAM on D-SGD, less half of that on SGD, > 0"
-    yield at_least("ring, ALL: half of the gain is kept", kept, 0, words)
+    yield more_than("ring, ALL: half of the gain is kept", kept, 0, words)
     words = f"rho = {settings.far:g}: Few: ImbSAM - SGD <= -10"
     yield at_most("Few: too large a radius ruins them", gain(FEW, FAR), -10, words, "control")
     words = "Medium: ImbSAM with the medium classes in the tail - ImbSAM without > 0"
-    yield at_least("Medium: only the tail is helped", gain(MEDIUM, IMBSAM, RAREST), 0, words, "control")
+    yield more_than("Medium: only the tail is helped", gain(MEDIUM, IMBSAM, RAREST), 0, words, "control")
     skewed = _points(found, ALL, RING, SGD).minus(_points(found, ALL, ALONE, SGD))
     words = "ALL: D-SGD on the ring - SGD is within 2"
     yield between("ring: label skew alone changes little", skewed, -2, 2, words, "control")

@@ -30,6 +30,7 @@ from dsgd.study.analysis import histories
 from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_replicas
+from dsgd.study.claims import more_than
 from dsgd.training import Run, Task
 from topologies import Static, Topology
 from topologies.spectral import Order
@@ -113,7 +114,7 @@ def _controls(settings: Settings, found: Results) -> Iterator[Claim]:
         errors = [_errors(settings, found, graph, order, other) for graph in settings.graphs]
         least = histories.sample(zip(*errors, strict=True), min)
         criterion = f"least relative error against S(P) of {other} over the graphs is above 5 %"
-        yield least.claim(f"{order} by the other order's theory", "control", 0.05, None, criterion)
+        yield more_than(f"{order} by the other order's theory", least, 0.05, criterion, "control")
 
 
 def _errors(settings: Settings, found: Results, graph: str, order: Order, theory: Order) -> list[float]:

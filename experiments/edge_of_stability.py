@@ -41,7 +41,7 @@ from dsgd.study.analysis import histories
 from dsgd.study.analysis.histories import History, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, less_than
 from dsgd.training import Constant, Multistep, Run, Task
 from topologies import Static, Topology
 
@@ -297,7 +297,7 @@ def _controls(found: Results) -> Iterator[Claim]:
     for name in NEVER:
         words = f"{name}: the largest lambda of the training over the edge: below 0.8"
         highest = found.course(RATIO, part="network", arm=name).by_seed(max)
-        yield at_most(f"{name}: edge not reached", highest, 0.8, words, "control")
+        yield less_than(f"{name}: edge not reached", highest, 0.8, words, "control")
     words = "D-GD on the complete graph, adapt_then_combine, shards: ratio in [0.98, 1.03], as GD's"
     yield between("complete graph: GD", _late(found, "D-GD shards complete ATC", RATIO), 0.98, 1.03, words, "control")
 

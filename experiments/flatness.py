@@ -32,7 +32,7 @@ from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_l
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
 from dsgd.study.analysis.histories import History
 from dsgd.study.answers import Verdicts
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, less_than
 from dsgd.study.equivalence.findings import interval
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training import Cosine, Run, Sgd, Task
@@ -237,7 +237,7 @@ def _of_variants(cells: Cells) -> Iterator[Claim]:
         return
     complete, lazy, atc, smooth = (cells.at(cells.settings.edge, variant=one) for one in (COMPLETE, LAZY, ATC, SMOOTH))
     criterion = "the complete graph's flatness less the lazy ring's < 0"
-    yield at_most("μ_min counts, not the spectral gap", complete.flatness().minus(lazy.flatness()), 0.0, criterion)
+    yield less_than("μ_min counts, not the spectral gap", complete.flatness().minus(lazy.flatness()), 0.0, criterion)
     yield between("ATC, with C-SGD's edge, is not flatter", atc.flatness(), -MARGIN, MARGIN, "flatness is 0 +- 0.15")
     yield at_most("GELU: the ring is flatter", smooth.flatness(), -0.4, "flatness at the edge <= -0.4")
     yield _same("GELU: AD-SAM has its flatness", smooth.missed(ROTATED))

@@ -35,7 +35,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.analysis.histories import Sample, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, less_than, more_than
 from dsgd.training import Constant, Run, Sgd, Task
 from topologies import Periodic, RandomMatching, Schedule, Topology
 
@@ -151,7 +151,8 @@ def report(settings: Settings, found: Results) -> Report:
 def _claims(found: Results) -> Iterator[Claim]:
     for data, gossip, least in ((SHARED, RARE, 0.0), (SKEWED, OFTEN, 0.0), (SKEWED, RARE, 0.03), (SKEWED, NEVER, 0.03)):
         criterion = f"gain in accuracy {'> 0' if not least else f'>= {least:g}'}"
-        yield at_least(f"{data}, {gossip}: merging lifts", _lift(found, data, gossip), least, criterion)
+        claim = at_least if least else more_than
+        yield claim(f"{data}, {gossip}: merging lifts", _lift(found, data, gossip), least, criterion)
     for data, gossip in ((SHARED, OFTEN), (SHARED, NEVER), (SKEWED, OFTEN), (SKEWED, RARE)):
         name, margin = f"{data}, {gossip}: as centralized", MARGINS[data]
         criterion = f"accuracy of the merged model less that of centralized SGD is 0 +- {margin:g}"
@@ -163,7 +164,7 @@ def _claims(found: Results) -> Iterator[Claim]:
         yield between(f"{data}, {gossip}: the gain in loss", _predicted(found, data, gossip), 0.85, 1.15, criterion)
     own = found.final("merging_gain_loss_shards", data=SKEWED, gossip=RARE)
     criterion = "on its own share a replica has the lower loss: the gain in loss there is < 0"
-    yield at_most("skewed, rare: on its own share", own, 0.0, criterion)
+    yield less_than("skewed, rare: on its own share", own, 0.0, criterion)
 
 
 def _controls(found: Results) -> Iterator[Claim]:
@@ -172,11 +173,11 @@ def _controls(found: Results) -> Iterator[Claim]:
     for data, gossip in ((SHARED, NEVER), (SKEWED, RARE)):
         name, margin = f"{data}, {gossip}: the local models", MARGINS[data]
         criterion = f"mean accuracy of the replicas less that of centralized SGD is < -{margin:g}"
-        yield at_most(name, _behind(found, data, gossip, LOCAL), -margin, criterion, "control")
+        yield less_than(name, _behind(found, data, gossip, LOCAL), -margin, criterion, "control")
     criterion = "accuracy of the merged model less that of centralized SGD is < -0.1"
-    yield at_most("skewed, never: merging alone", _behind(found, SKEWED, NEVER), -0.1, criterion, "control")
+    yield less_than("skewed, never: merging alone", _behind(found, SKEWED, NEVER), -0.1, criterion, "control")
     criterion = "gain in training loss over tr(H Xi) / 2, the mean on the way, is > 1.15: no longer small deviations"
-    yield at_least("skewed, never: the gain in loss", _predicted(found, SKEWED, NEVER), 1.15, criterion, "control")
+    yield more_than("skewed, never: the gain in loss", _predicted(found, SKEWED, NEVER), 1.15, criterion, "control")
 
 
 def _lift(found: Results, data: str, gossip: str) -> Sample:

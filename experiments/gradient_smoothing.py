@@ -37,7 +37,7 @@ from dsgd.study.analysis import histories
 from dsgd.study.analysis.histories import one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_replicas, warn_of
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, less_than
 from dsgd.training import Constant, LearningRate, Run, Task
 from topologies import Static, Topology
 
@@ -236,28 +236,28 @@ def _claims(settings: Settings, networks: Results) -> Iterator[Claim]:
     ):
         for place, runs in _places(networks).items():
             ratios = runs.final(f"smoothing_ratio_{where}")
-            yield between(f"{place}: {direction}", ratios, low, high, f"the mean ratio {words}")
+            yield between(f"{place}: {direction}", ratios, low, high, f"the mean ratio {words}", strict=low is None)
     small, large = settings.scales[0], settings.scales[-1]
     for name, scales in (("up to s = 1", (small, 1.0)), ("beyond s = 1", (1.0, large))):
         words = f"from s = {scales[0]:g} to {scales[1]:g} the ratio along the span goes as s to a power below 0"
         for place, runs in _places(networks).items():
             powers = _scaled(runs, "ratio_span", scales).power("s")
-            yield at_most(f"{place}: smoothing grows {name}", powers, 0.0, words)
+            yield less_than(f"{place}: smoothing grows {name}", powers, 0.0, words)
     words = "what averaging leaves of the changes along the span goes as s to a power below 0"
     for kind in (SMOOTH, RELU):
         powers = _scaled(networks.select(kind=kind), "cancelling_span", (small, large)).power("s")
-        yield at_most(f"{kind}: cancelling grows", powers, 0.0, words)
+        yield less_than(f"{kind}: cancelling grows", powers, 0.0, words)
     seeds = networks.groups("seed").values()
     relu = [_scaled(runs.select(kind=RELU), "ratio_span", [small]).mean for runs in seeds]
     smooth = [_scaled(runs.select(kind=SMOOTH), "ratio_span", [small]).mean for runs in seeds]
     kinks = one_a_seed(histories.differences(relu, smooth))
     words = f"at s = {small:g} the ratio along the span is smaller for ReLU than for smooth networks"
-    yield at_most("kinks are smoothed", kinks, 0.0, words)
+    yield less_than("kinks are smoothed", kinks, 0.0, words)
     failures = _scaled(networks, "bound_failures", settings.scales).by_seed(max)
     words = "the averaged gradient changes by more than the bound in none of the directions, at no s"
     yield at_most("the bound holds", failures, 0.0, words)
     words = "at s = 1 the least bound of a snapshot's directions is below β, on average"
-    yield at_most("the bound says more than β", networks.final("smoothing_bound_to_beta"), 1.0, words)
+    yield less_than("the bound says more than β", networks.final("smoothing_bound_to_beta"), 1.0, words)
 
 
 def _controls(settings: Settings, found: Results) -> Iterator[Claim]:

@@ -36,7 +36,7 @@ from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, Verdicts, grid, parts
 from dsgd.study.analysis.histories import History, first_crossing, seeds_of
 from dsgd.study.checks import check_lists
-from dsgd.study.claims import at_least, at_most, between
+from dsgd.study.claims import at_least, between, less_than, more_than
 from dsgd.training import Grouped, Multistep, Run, Task
 
 question = "Why does centralized SGD lose accuracy in the paper's experiment, and does D-SGD generalize better?"
@@ -301,32 +301,32 @@ def _cause_claims(runs: Results) -> Iterator[Claim]:
     left = accuracy[SLOW_HEAD].minus(accuracy[LOW_RATE])
     yield between("the slow head restores it", left, -5.0, 5.0, "accuracy less that at lr 0.1 is 0 +- 5 points")
     behind = accuracy[SLOW_RING].minus(accuracy[SLOW_HEAD])
-    yield at_most("slow head: the ring is less accurate", behind, 0.0, "accuracy less that of C-SGD < 0")
-    yield at_most("a flat head has no spike", _highest_loss(runs, FLAT_HEAD), 5.0, "highest loss < 5", "control")
+    yield less_than("slow head: the ring is less accurate", behind, 0.0, "accuracy less that of C-SGD < 0")
+    yield less_than("a flat head has no spike", _highest_loss(runs, FLAT_HEAD), 5.0, "highest loss < 5", "control")
 
 
 def _generalization_claims(runs: Results) -> Iterator[Claim]:
     for graph in (RING, EXPONENTIAL):
-        yield at_least(f"{graph}: more accurate", _gain(runs, graph, "test_accuracy"), 0.0, "gain in accuracy > 0")
+        yield more_than(f"{graph}: more accurate", _gain(runs, graph, "test_accuracy"), 0.0, "gain in accuracy > 0")
     for quantity, name in (("test_loss", "test loss"), ("ece", "ECE")):
         for graph in (RING, EXPONENTIAL):
             criterion = f"{name} less that of C-SGD < 0"
-            yield at_most(f"{graph}: lower {name}", _gain(runs, graph, quantity), 0.0, criterion)
+            yield less_than(f"{graph}: lower {name}", _gain(runs, graph, quantity), 0.0, criterion)
             equal = _gain_at_equal_loss(runs, graph, quantity)
-            yield at_most(f"{graph}: lower {name} at equal training loss", equal, 0.0, criterion)
+            yield less_than(f"{graph}: lower {name} at equal training loss", equal, 0.0, criterion)
     for graph, twins in TWINS.items():
         for twin in twins:
             fraction = _fraction(_gain(runs, graph, "test_loss", twin), _gain(runs, graph, "test_loss"))
             criterion = "its change of the test loss over that of D-SGD is 1 +- 0.5"
             yield between(f"{graph}: {twin} reproduces it", fraction, 0.5, 1.5, criterion)
     losses = Measured.across([_last(runs, method, "train_loss") for method in FROM_SCRATCH], max)
-    yield at_most("training has converged", losses, 0.05, "highest final training loss < 0.05", "control")
+    yield less_than("training has converged", losses, 0.05, "highest final training loss < 0.05", "control")
 
 
 def _protocol_claims(small: Results, large: Results) -> Iterator[Claim]:
     gain = partial(_gain, large, quantity="test_accuracy")
     for graph in (RING, GRID, EXPONENTIAL):
-        yield at_least(f"protocol, {graph}: more accurate", gain(graph), 0.0, "gain in accuracy > 0")
+        yield more_than(f"protocol, {graph}: more accurate", gain(graph), 0.0, "gain in accuracy > 0")
     yield at_least("protocol: the slow head restores C-SGD", gain(SLOW_HEAD), 4.0, "gain in accuracy >= 4 points")
     for name, theirs in ((ROTATED, gain(RING, twin=ROTATED)), (SPECTRAL, gain(SPECTRAL))):
         criterion = "its gain over that of the ring is 1 +- 0.5"

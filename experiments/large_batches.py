@@ -40,7 +40,7 @@ from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.analysis.histories import History, first_crossing, judged, seeds_of
 from dsgd.study.checks import check_lists
-from dsgd.study.claims import at_least, between
+from dsgd.study.claims import at_least, between, more_than
 from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Cosine, Lamb, Run, Sgd, Task
 
@@ -297,18 +297,18 @@ def _claims(tuned: Tuned) -> Iterator[Claim]:
     gain = {method: tuned.gain(method, large) for method in tuned.settings.compared(large)}
     heavy = (HEAVY[RING], HEAVY[RING_ATC]) if tuned.settings.has_momentum else ()
     for method in (*heavy, RING, RING_ATC, AD_SAM):
-        yield at_least(f"{method}: more accurate", gain[method], 0.0, "gain at the largest |B| > 0")
+        yield more_than(f"{method}: more accurate", gain[method], 0.0, "gain at the largest |B| > 0")
     for method in (RING, RING_ATC) if small < large else ():
         name, growth = f"{method}: the better, the larger the batch", gain[method].minus(tuned.gain(method, small))
-        yield at_least(name, growth, 0.0, "gain at the largest |B| less that at the smallest > 0")
+        yield more_than(name, growth, 0.0, "gain at the largest |B| less that at the smallest > 0")
     for method in (RING, RING_ATC):
         name, equal = f"{method}: generalises alike", tuned.gain_at_equal_loss(method, large)
         yield between(name, equal, -0.5, 0.5, "gain at equal training loss, at the largest |B|, is 0 +- 0.5")
     if LAZY in gain:
         better = gain[LAZY].minus(gain[RING])
-        yield at_least("lazy ring: above the ring", better, 0.0, "gain at the largest |B| less the ring's > 0")
+        yield more_than("lazy ring: above the ring", better, 0.0, "gain at the largest |B| less the ring's > 0")
     if heavy:
-        yield at_least(MOMENTUM_HELPS, gain[HEAVY[CENTRALIZED]], 0.0, "gain at the largest |B| > 0", "control")
+        yield more_than(MOMENTUM_HELPS, gain[HEAVY[CENTRALIZED]], 0.0, "gain at the largest |B| > 0", "control")
     if LAMB in gain:
         yield at_least("LAMB closes a gap", gain[LAMB], 1.0, "gain at the largest |B| >= 1", "control")
     yield between(SAME, tuned.gain(COMPLETE, large), -0.5, 0.5, "gain at the largest |B| is 0 +- 0.5", "control")

@@ -35,6 +35,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
+from dsgd.study.claims import less_than
 from dsgd.training import AdamW, Cosine, Run, Task
 
 question = "Do language models that synchronise rarely end in flatter minima than one model on the same tokens?"
@@ -141,10 +142,10 @@ def _claims(found: Results) -> Iterator[Claim]:
         if method == ALONE:
             yield sample.claim(claimed, "control", -0.1, 0.1, f"{criterion} 0 +- 0.1")
         elif method in SPREAD:
-            yield sample.claim(claimed, "claim", None, 0.0, f"{criterion} < 0")
+            yield less_than(claimed, sample, 0.0, f"{criterion} < 0")
     for column, name in SHARPNESS.items():
         sample, criterion = _flatness(found, "DiLoCo", column, ALONE).sample, f"log of {name} over one worker's is < 0"
-        yield sample.claim(f"DiLoCo beside one worker: {name}", "claim", None, 0.0, criterion)
+        yield less_than(f"DiLoCo beside one worker: {name}", sample, 0.0, criterion)
 
 
 def _table(found: Results) -> Table:

@@ -42,7 +42,7 @@ from dsgd.study.analysis import histories
 from dsgd.study.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_order, check_replicas, warn_of
-from dsgd.study.claims import at_least, at_most, between, caveats
+from dsgd.study.claims import at_least, at_most, between, caveats, less_than, more_than
 from dsgd.training import Cosine, Multistep, Run, Task
 from topologies import Static, Topology
 
@@ -305,9 +305,9 @@ def _claims(settings: Settings, main: Results, fast: Results) -> Iterator[Claim]
         words = f"R² of a power law of Tr Ξ, averaged over the steps, for {quantity} over all cells, timed ones too"
         yield at_least(f"{name} by the distance", explained, 0.9, f"{words}: 0.9 or more")
     words = f"test accuracy of {ring} less C-SGD's at lr {settings.learning_rate.lr:g}: above 0 points"
-    yield at_least("more accurate", _points(main, ring), 0.0, words)
+    yield more_than("more accurate", _points(main, ring), 0.0, words)
     words = f"test accuracy of {loosest} less C-SGD's at lr {settings.rates[-1]:g}, where it is flatter too"
-    yield at_least("flatter, so more accurate", _points(fast, loosest), 0.0, f"{words}: above 0 points")
+    yield more_than("flatter, so more accurate", _points(fast, loosest), 0.0, f"{words}: above 0 points")
     words = f"training loss over C-SGD's at {least}, below Γ² in the first third: 1.005 or less"
     yield at_most("below the critical distance", _ratio(main, LOSS, least), 1.005, words)
     words = f"training loss over C-SGD's at {ring}, above Γ² in the first third: 1.005 or more"
@@ -327,9 +327,9 @@ def _claims_by_third(settings: Settings, main: Results, fast: Results) -> Iterat
         yield at_least(f"{third}: worse optimised", worse, 1.01, f"{words} training loss over C-SGD's 1.01 or more")
     words = "distance in the {} third alone, test accuracy less C-SGD's at lr {:g}: {} 0 points"
     early = words.format("early", settings.rates[-1], "below")
-    yield at_most("early: less accurate", _points(fast, "early"), 0.0, early)
+    yield less_than("early: less accurate", _points(fast, "early"), 0.0, early)
     middle = words.format("middle", settings.learning_rate.lr, "above")
-    yield at_least("middle: more accurate", _points(main, "middle"), 0.0, middle)
+    yield more_than("middle: more accurate", _points(main, "middle"), 0.0, middle)
 
 
 def _controls(settings: Settings, main: Results) -> Iterator[Claim]:

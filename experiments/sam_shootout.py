@@ -41,7 +41,7 @@ from dsgd.study.analysis.histories import Sample, cell, one_a_seed, seeds_of
 from dsgd.study.analysis.ranks import rank_against_rank, rank_correlation, ranking, ranks_by_seed, same_order
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_replaced, check_shared_batch, warn_of
-from dsgd.study.claims import at_least, at_most, between
+from dsgd.study.claims import at_least, at_most, between, less_than, more_than
 from dsgd.study.splits import own_split
 from dsgd.study.sweeps.budgets import FACTORS, METHODS, OF_RING, TERMS, Knobs, Method, best_knobs, shown_knobs
 from dsgd.training import Cosine, Run, Sgd, Task
@@ -288,7 +288,7 @@ def _flatness_tells(found: Results, names: Sequence[str]) -> Sample:
 
 def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
     def above(name: str, gain: Measured, words: str) -> Claim:
-        return at_least(name, gain, 0.0, f"accuracy of {words}, in points: above 0")
+        return more_than(name, gain, 0.0, f"accuracy of {words}, in points: above 0")
 
     for name in LEADING:
         words = f"{name} less SGD's, one model with noisy labels"
@@ -308,10 +308,11 @@ def _claims(settings: Settings, found: Results) -> Iterator[Claim]:
         runs, at = found.select(setting=setting, place=place), f"{WORDS[setting]}, {WORDS[place]}"
         sam, sgd = (runs.final_or(None, "lambda_max", method=name) for name in ("SAM", "SGD"))
         flatter = sam.over(sgd).map(lambda ratio: log(ratio) if ratio > 0 else None)
-        yield at_most(f"{setting}, {place}: SAM flatter", flatter, 0.0, f"{at}: log of SAM's λ_max over SGD's: below 0")
+        criterion = f"{at}: log of SAM's λ_max over SGD's: below 0"
+        yield less_than(f"{setting}, {place}: SAM flatter", flatter, 0.0, criterion)
         criterion = f"{at}: rank correlation of λ_max and accuracy over methods: below 0"
         better = _flatness_tells(runs, settings.ranked(place))
-        yield at_most(f"{setting}, {place}: flatter is better", better, 0.0, criterion)
+        yield less_than(f"{setting}, {place}: flatter is better", better, 0.0, criterion)
 
 
 def _controls(found: Results) -> Iterator[Claim]:

@@ -34,6 +34,7 @@ from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
 from dsgd.study.analysis.histories import judged, seeds_of
+from dsgd.study.claims import more_than
 from dsgd.study.sweeps.tuning import choose_rate, scores_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
@@ -164,7 +165,7 @@ def _final(found: Results, method: str, part: str = "verdict") -> Measured:
 def _claims(found: Results) -> Iterator[Claim]:
     for method, other in BESIDE.items():
         gain = _final(found, method).minus(_final(found, other)).percent
-        yield gain.sample.claim(f"{method}, beside {other}", "claim", 0.0, None, "gain in accuracy > 0 points")
+        yield more_than(f"{method}, beside {other}", gain.sample, 0.0, "gain in accuracy > 0 points")
     shared = _final(found, TRACKING, "control").minus(_final(found, PLAIN, "control")).percent
     yield shared.sample.claim(SHARED, "control", -1.0, 1.0, "gain is 0 +- 1 points")
 

@@ -39,7 +39,7 @@ from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, gri
 from dsgd.study.analysis.histories import band, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_shared_batch, warn_of
-from dsgd.study.claims import at_least, at_most, between
+from dsgd.study.claims import at_least, at_most, between, less_than
 from dsgd.study.splits import own_split
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
@@ -237,9 +237,9 @@ def _exact_claims() -> Iterator[Claim]:
     yield at_most("saddle: trapped as derived", freed, 0, none, "control")
     later = {rho: log((_escape("SSAM-U", rho) or MOST) / (_escape("USAM", rho) or MOST)) for rho in ESCAPES["USAM"]}
     below = "log of SSAM-U's steps over USAM's, the largest over rho: below 0, so that SSAM escapes sooner at every rho"
-    yield at_most("saddle: SSAM sooner, every rho", max(later.values()), -1e-9, below)
+    yield less_than("saddle: SSAM sooner, every rho", max(later.values()), 0, below)
     some = max(ratio for rho, ratio in later.items() if 0.4 <= rho * KAPPA < 1)
-    yield at_most("saddle: SSAM sooner, rho kappa < 1", some, -1e-9, "the same over 0.4 <= rho kappa < 1 alone")
+    yield less_than("saddle: SSAM sooner, rho kappa < 1", some, 0, "the same over 0.4 <= rho kappa < 1 alone")
     left = fmean(_escape(RENORMALISED[kind], rho) is not None for kind, rho in traps if kind in RENORMALISED)
     share = "share of the saddles that trap USAM or SAM which SSAM with the same ascent leaves: all"
     yield at_least("saddle: SSAM leaves what traps SAM", left, 1, share)

@@ -269,7 +269,8 @@ def _rho(ranks: Results, setting: str, y: str, x: str, over: str = "") -> Sample
 
 def _claims(graphs: Results, ranks: Results) -> Iterator[Claim]:
     for setting, name, y, x, over, low, high, criterion in CLAIMS:
-        yield between(f"{setting}: {name}", _rho(ranks, setting, y, x, over), low, high, criterion)
+        correlations = _rho(ranks, setting, y, x, over)
+        yield between(f"{setting}: {name}", correlations, low, high, criterion, strict=0 in (low, high))
     criterion = "rho is 0 +- 0.1 when the graphs' n_W are dealt out at random, 16 times"
     for setting, y in ((SHARED, XI), (SKEWED, LOSS)):
         name = f"{setting}: {TARGETS[y]} by n_W of other graphs"

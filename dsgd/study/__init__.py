@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from dsgd.study.claims import at_least as at_least
     from dsgd.study.claims import at_most as at_most
     from dsgd.study.claims import between as between
+    from dsgd.study.claims import less_than as less_than
+    from dsgd.study.claims import more_than as more_than
     from dsgd.study.discovery import SettingsTraits as SettingsTraits
     from dsgd.study.discovery import StudyTraits as StudyTraits
     from dsgd.study.splits import own_split as own_split

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from dsgd.statistics import Claim, Kind
 from dsgd.study.analysis.histories import Sample, judged, not_supported
@@ -17,7 +18,14 @@ Evidence = Measured | Sample | float
 
 
 def between(
-    name: str, found: Evidence, low: float | None, high: float | None, criterion: str, kind: Kind = "claim"
+    name: str,
+    found: Evidence,
+    low: float | None,
+    high: float | None,
+    criterion: str,
+    kind: Kind = "claim",
+    *,
+    strict: bool = False,
 ) -> Claim:
     """Create the claim that the mean over seeds lies between two bounds.
 
@@ -29,12 +37,13 @@ def between(
         high: The upper bound, or None.
         criterion: The bounds in words.
         kind: "claim", "control" or "instrument". See `dsgd.study.Claim`.
+        strict: True if a value on a bound is outside.
     """
     if isinstance(found, Measured):
         found = found.by_seed()
     if isinstance(found, Sample):
-        return found.claim(name, kind, low, high, criterion)
-    return Claim(name, kind, (found,), low, high, criterion)
+        return replace(found.claim(name, kind, low, high, criterion), strict=strict)
+    return Claim(name, kind, (found,), low, high, criterion, strict=strict)
 
 
 def at_least(name: str, found: Evidence, low: float, criterion: str, kind: Kind = "claim") -> Claim:
@@ -45,6 +54,16 @@ def at_least(name: str, found: Evidence, low: float, criterion: str, kind: Kind 
 def at_most(name: str, found: Evidence, high: float, criterion: str, kind: Kind = "claim") -> Claim:
     """Create the claim that the mean over seeds is `high` or less. See `between`."""
     return between(name, found, None, high, criterion, kind)
+
+
+def more_than(name: str, found: Evidence, low: float, criterion: str, kind: Kind = "claim") -> Claim:
+    """Create the claim that the mean over seeds is strictly above `low`. See `between`."""
+    return between(name, found, low, None, criterion, kind, strict=True)
+
+
+def less_than(name: str, found: Evidence, high: float, criterion: str, kind: Kind = "claim") -> Claim:
+    """Create the claim that the mean over seeds is strictly below `high`. See `between`."""
+    return between(name, found, None, high, criterion, kind, strict=True)
 
 
 def caveats(claims: Sequence[Claim]) -> str:

@@ -55,6 +55,8 @@ OTHER_DISPLAYS = {  # functions that return a table or a figure, although their 
     "sharpness_and_generalization": ("_medians",),
     "slow_networks": ("_details",),
 }
+INCLUSIVE = r"([<>]=|[≤≥]) [-−]?\d|at (least|most)|or (more|less)|within|none"
+STRICT = r"([<>]|above|below) [-−]?\d|(positive|negative) power"
 DENIALS = {  # a pattern of claims, and words that the answer opens with if and only if one of them is refuted
     "calibration": ("SAM: ECE", "SAM does not lower the calibration error"),
     "class_imbalance": ("ring, Few: ImbSAM above D-SGD", "does not raise it on D-SGD's ring"),
@@ -188,6 +190,17 @@ def test_a_change_refutes_its_claims_and_no_others(name, change, refuted):
     assert {claim for claim, one in found.items() if one.verdict == "refuted"} == refuted
     if name in DENIALS:
         assert (DENIALS[name][1] in paragraphs(report.answer)[0]) == denied(name, refuted)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_verdicts_alone")
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_bound_is_strict_if_its_criterion_says_so(name):
+    for claim in judged(name, planted(name))[1].claims:
+        if re.search(INCLUSIVE, claim.criterion):
+            assert not claim.strict, claim.criterion
+        elif re.search(STRICT, claim.criterion):
+            assert claim.strict, claim.criterion
 
 
 def test_every_denial_is_planted():

@@ -96,6 +96,18 @@ def test_numbers_of_a_row_are_committed_estimates(study, says):
     assert numbers_in(says) <= rounded(one["estimate"] for one in claims(study).values())
 
 
+def cell_after(study, start):
+    report = (RESULTS / study / "report.md").read_text("utf-8")
+    return float(re.search(rf"^\| {start} \| ([\d.]+) ", report, re.M)[1])
+
+
+def test_rows_with_numbers_from_tables_have_those_of_their_reports():
+    csam, sam = (cell_after("calibration", rf"ring \| {method}\(0\.1\) \| [^|]*") for method in ("CSAM", "SAM"))
+    assert f"{csam:.1f} points against SAM's {sam:.1f}" in dict(ROWS)["calibration"]
+    usam, ssam = (cell_after("stable_sam", rf"{method} \| 0\.45 \| 0\.9") for method in ("USAM", "SSAM-U"))
+    assert f"{usam / ssam:.1f} times sooner" in dict(ROWS)["stable_sam"]
+
+
 def test_the_section_on_dsgd_ac_has_the_committed_answer_and_configuration():
     section = README.partition("## The recipe of DSGD-AC")[2].partition("\n## ")[0]
     answer = json.loads((RESULTS / "dsgd_ac.json").read_text("utf-8"))

@@ -115,7 +115,8 @@ def of_study(summary: Mapping[str, Any], folder: Path) -> str:
     ]
     answer = paragraphs(summary.get("answer", ""))
     opening = [*warnings_of(summary), summary.get("question", ""), *answer[:1], summary.get("setting", "")]
-    parts = [*(fill(text, 100) for text in opening), "\n".join(headline(summary["claims"]))]
+    counts = headline(summary["claims"], seeds=summary.get("seeds", 1))
+    parts = [*(fill(text, 100) for text in opening), "\n".join(counts)]
     parts += [*(fill(text, 100) for text in answer[1:]), columns(rows), f"report: {folder / 'report.html'}"]
     return "\n\n".join(filter(None, parts))
 

@@ -75,7 +75,7 @@ def render_html(
         summary=summary,
         warnings=warnings_of(summary),
         answer=paragraphs(summary.get("answer", "")),
-        headline=headline(summary["claims"]),
+        headline=headline(summary["claims"], seeds=summary["seeds"]),
         calm=all(claim["verdict"] == "supported" for claim in summary["claims"]),
         listings=[listing for listing in _listings(summary) if listing[-1]],
         definitions=definitions or {},
@@ -103,7 +103,11 @@ def render_markdown(
     parts += [prose(summary["question"]), *(f"**{first}**" for first in answer[:1])]
     parts += [first.removeprefix("#") for first in drawn[:1]]  # a section of its own, not one of "More figures"
     parts += [plain(summary["setting"])] if summary.get("setting") else []
-    parts += ["## Verdicts", *(prose(line) for line in headline(summary["claims"])), *answer[1:]]
+    parts += [
+        "## Verdicts",
+        *(prose(line) for line in headline(summary["claims"], seeds=summary["seeds"])),
+        *answer[1:],
+    ]
     parts += _listed("Symbols", definitions or {})
     for name, words, listed in _listings(summary):
         title, claims = _markdown_table(Table(name, CLAIM_COLUMNS, _rows(listed)))
@@ -123,7 +127,7 @@ def warnings_of(summary: Mapping[str, Any]) -> list[str]:
     return [SMOKE] if summary.get("preset") == "smoke" else []
 
 
-def headline(claims: Sequence[Mapping[str, Any]], preset: str = "") -> list[str]:
+def headline(claims: Sequence[Mapping[str, Any]], preset: str = "", seeds: int = 1) -> list[str]:
     """Summarise the verdicts in a few sentences, by kind.
 
     Claims with a single value, which were not tested, are counted too. The warning of a `preset` goes first.
@@ -136,7 +140,9 @@ def headline(claims: Sequence[Mapping[str, Any]], preset: str = "") -> list[str]
             ending = f" ({', '.join(others)})" if others else ""
             sentences.append(f"{counted['supported']} of {total} {noun}{'s' * (total > 1)} {word}{ending}.")
     if alone := sum(claim.get("n") == 1 for claim in claims):
-        sentences.append(f"{alone} of these {len(claims)} verdicts rest on one value. Use more seeds to test them.")
+        # Among several seeds, a single value is exact or pools them, and more seeds would not test it.
+        advice = " Use more seeds to test them." if seeds == 1 else ""
+        sentences.append(f"{alone} of these {len(claims)} verdicts rest on one value.{advice}")
     return sentences or ["This study makes no claims."]
 
 

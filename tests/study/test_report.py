@@ -251,6 +251,12 @@ def test_the_headline_counts(verdicts, sentences):
     assert report.headline([{"kind": kind, "verdict": verdict} for kind, verdict in verdicts]) == sentences
 
 
+@pytest.mark.parametrize(("seeds", "advice"), [(1, " Use more seeds to test them."), (16, "")])
+def test_only_a_study_of_one_seed_advises_more_for_single_values(seeds, advice):
+    claims = [{"kind": "claim", "verdict": "supported", "n": 1}] * 2
+    assert report.headline(claims, seeds=seeds)[-1] == f"2 of these 2 verdicts rest on one value.{advice}"
+
+
 def test_the_strip_keeps_everything_in_sight_and_in_order():
     at = report.strip(a_claim())
     assert 0 < at["low"] < at["lo"] < at["dot"] < at["hi"] < at["high"] < report.STRIP_WIDTH

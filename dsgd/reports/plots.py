@@ -372,7 +372,7 @@ def plain_log_ticks(axes: Axes) -> None:
     for axis in (axes.xaxis, axes.yaxis):
         if axis.get_scale() == "log":
             low, high = sorted(axis.get_view_interval())
-            short = math.log10(high / low) < 1.7 if low > 0 else False
+            short = math.log10(high / low) < 2 if low > 0 else False
             axis.set_major_locator(LogLocator(subs=(1, 2, 5) if short else (1,), numticks=9))
             axis.set_major_formatter(FuncFormatter(lambda value, _: power_of_ten(value)))
             axis.set_minor_formatter(NullFormatter())

@@ -74,22 +74,22 @@ UNCHANGED = {"sharp": 1.0, "twin": 1.0}
         ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "2.00 .* times as sharp as .* SAM twin reproduces 100 %"),
         (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", NO_CHANGE),
         (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", NO_CHANGE),
-        ({"twin": 0.8}, "partly", "partly", "SAM twin reproduces 32 %"),
+        ({"twin": 0.8}, "partly", "partly", r"SAM twin clearly misses .* \(32 %"),
         ({"twin": 0.4}, "yes", "yes", "SAM twin reproduces 132 %"),
         ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", r"SAM twin reproduces 100 % \[52, 193\]"),
         ({"share": 0.51}, "partly", "at least partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM twin does not reproduce"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM twin clearly misses"),
         ({"share": -0.01}, "partly", "partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM twin does not reproduce"),
-        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM twin does not reproduce"),
-        ({"twin": 0.1}, GRADIENT, GRADIENT, "SAM twin reproduces 332 %"),
+        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM twin clearly misses"),
+        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM twin clearly misses"),
+        ({"twin": 0.1}, GRADIENT, GRADIENT, r"SAM twin clearly misses .* \(332 %"),
         ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, r"100 % \[35, 285\] .* seeds .* SAM's part"),
         (UNCHANGED, GRADIENT, AT_LEAST, NO_CHANGE),
         ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, NO_CHANGE),
         (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, NO_CHANGE),
         ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM twin does not reproduce"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM twin does not reproduce"),
+        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM twin clearly misses"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM twin clearly misses"),
         ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "SAM twin is not shown .* seeds"),
         ({"seeds": 1}, "unclear", "unclear", "One seed decides nothing: start with --seeds 5.$"),
         ({"spread": False}, "no spread", "nothing to explain", "same test loss .* SAM has nothing to explain"),
@@ -206,13 +206,12 @@ def test_one_seed_shows_the_interval_of_its_draws():
 
 @pytest.mark.parametrize("power", [-1, 0, 1])
 def test_the_power_in_the_batch_is_the_planted_one(power):
-    histories = {
-        batch: {seed: history((seed + k) % 5, regulariser=0.1 * batch**power) for seed in range(5)}
+    arms = [
+        arm_of(batch, [history((seed + k) % 5, regulariser=0.1 * batch**power) for seed in range(5)], TWINS)
         for k, batch in enumerate((16, 64, 256))
-    }
-    found = power_of(histories)
+    ]
+    found = power_of(arms)
     assert found.lo < power < found.hi < found.lo + 0.05
-    arms = [arm_of(batch, [*by_seed.values()], TWINS) for batch, by_seed in histories.items()]
     # The regulariser of linear theory is lr² / batch size.
     rates = [0.5 * one.batch ** ((power + 1) / 2) for one in arms]
     arms = [replace(one, values=one.values | {"power": found}, lr=lr) for one, lr in zip(arms, rates, strict=True)]
@@ -222,10 +221,9 @@ def test_the_power_in_the_batch_is_the_planted_one(power):
 
 
 def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
-    small = {seed: history(seed) for seed in range(5)}
-    large = {0: history(0), 1: history(1, regulariser=-0.1), 2: history(2)}
-    assert power_of({16: small, 64: large}).n == 2
-    assert power_of({16: small, 64: {}}).estimate is None
+    large = arm_of(64, [history(0), history(1, regulariser=-0.1), history(2)], TWINS)
+    assert power_of([arm(batch=16), large]).n == 2
+    assert power_of([arm(batch=16), arm_of(64, [], TWINS)]).estimate is None
 
 
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
@@ -233,8 +231,9 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
     arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
     (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
-    assert re.match("The SAM twin reproduces 100 % of the sharpness difference at batch size 16", of_sam)
-    assert last == "Diverged runs are not counted."
+    assert re.match(r"The SAM twin matches .* size 16 \(100 % .* clearly misses it at batch size 64 \(-44 %", of_sam)
+    assert last == "All seeds diverged at batch size 256."
+    assert answer_of(arms).startswith("The claim on batch size stays open")
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
     assert rows["SAM explains D-SGD"] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
@@ -249,6 +248,22 @@ def test_a_larger_rate_is_advised_only_if_no_point_was_near_the_edge(small, earl
         rows[1]["edge_lambda_max"], rows[2]["centralized_edge_lambda_max"] = early, 0.2
     notes = notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories)
     assert any("a larger learning rate" in note for note in notes) == advised
+
+
+def test_the_advice_on_a_larger_rate_names_its_batch_size(small):
+    histories = [history(seed, sharp=0.1, twin=0.1) for seed in range(5)]
+    for rows in histories:
+        rows[2]["centralized_edge_lambda_max"] = 0.2
+    notes = notes_of(Plan(small(), batches=(16, 64)), [arm_of(16, histories, TWINS), arm()], histories)
+    assert any("far below its stability threshold at total batch size 16," in note for note in notes)
+
+
+@pytest.mark.parametrize(("scatter", "said"), [(8, "clearly misses"), (20, "is not shown")])
+def test_a_result_that_is_decided_against_sam_asks_for_no_seeds(scatter, said):
+    found = arm(twin=0.9, scatter=scatter)
+    assert found.values["compared_sharpness_share"].lo < 0.1 < found.values["compared_sharpness_share"].hi
+    assert f"SAM twin {said}" in answer_of([found])
+    assert ("SAM" in found.seeds_needed) == (said == "is not shown")
 
 
 @pytest.mark.parametrize(

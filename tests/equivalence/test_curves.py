@@ -139,7 +139,9 @@ def test_a_sweep_of_0_4_with_scaled_learning_rates_is_not_trained_again(small, t
     with monkeypatch.context() as release:
         release.setattr(
             "dsgd.study.equivalence.plan.Plan",
-            lambda run, curves, final_models, lr_factors, **options: Plan(run, scales_schedule=True, **options),
+            lambda run, curves, final_models, gradient_variance, lr_factors, **options: Plan(
+                run, scales_schedule=True, **options
+            ),
         )
         dsgd.equivalence(runs, **asked)
     folders = sorted(tmp_path.glob("runs/*"))

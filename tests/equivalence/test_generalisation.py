@@ -2,13 +2,14 @@
 
 import math
 import re
+from dataclasses import replace
 from random import Random
 
 import numpy as np
 import pytest
 from scipy import stats
 
-from dsgd.statistics import t_interval
+from dsgd.statistics import Interval, t_interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
 from dsgd.study.equivalence.findings import excludes
 from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
@@ -87,7 +88,7 @@ def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
 @pytest.mark.parametrize(
     ("scale", "of_rival", "said"),
     [
-        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. The SAM twin does not"),
+        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. The SAM twin clearly"),
         ("partly fixed", "partly fixed", "2.00 times as sharp as centralized SGD's at partly fixed scale"),
         ("fixed", "trained", "less sharp than centralized SGD's at the trained scale. The SAM twin reproduces"),
     ],
@@ -184,7 +185,25 @@ def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
 def test_batch_sizes_that_differ_get_their_own_clauses():
     answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{}], [64, 512]))
     assert "+0.0 ± 0.2 points at batch size 64 and +4.0 ± 0.2 points at batch size 512" in answer
-    assert re.search(r"At equal steps, D-SGD is 0.50 .* 64 and 0.75 .* at 512: a clear rise \(×1.50", answer)
+    assert re.search(r"flattening weakens \(from 0.50 .* to 0.75 ", answer)
+
+
+@pytest.mark.parametrize(
+    ("sharp", "said"),
+    [
+        ((0.5, 0.5, 2, 2, 0.5, 0.5), "flatter for topology=ring and topology=star and sharper for topology=torus."),
+        ((0.5, 2, 0.5, 2, 0.5, 2), "flatter for n=4 and sharper for n=8."),
+        ((2, 0.5, 0.5, 0.5, 0.5, 2), "sharper for topology=ring n=4 and topology=star n=8 and flatter for topology="),
+    ],
+)
+def test_settings_are_named_and_not_counted(sharp, said):
+    settings = [{"topology": graph, "n": n} for graph in ("ring", "torus", "star") for n in (4, 8)]
+    assert said in answer_of(in_sweep([gaining(0.0, sharp=ratio) for ratio in sharp], settings, [64]))
+
+
+def test_the_advised_seeds_are_those_of_the_named_batch_size():
+    arms = [replace(gaining(0.0), seeds_needed={"generalisation": total}) for total in (100, 20)]
+    assert answer_of(in_sweep(arms, [{}], [32, 512])).endswith("the test result at batch size 512 (--seeds 20).")
 
 
 @pytest.mark.parametrize(
@@ -199,8 +218,24 @@ def test_notes_name_a_far_seed_and_a_failed_one(small):
     histories = [history(0), history(1, gain=-0.45, trained=(2.2, 0.3)), history(2, gain=0.01)]
     found = arm(histories, batch=16, seeds=[7, 8, 9])
     notes = " ".join(notes_of(Plan(small()), [found], histories))
-    assert "Seed 8 is far from the others: D-SGD ends with a test accuracy of 35.0 %, against 80.0 % to 81.0 %" in notes
-    assert "D-SGD failed to train in 1 of 3 seeds, first in seed 8" in notes
+    assert "Seed 8 is far from the others: its test accuracy is 35.0 % for D-SGD (others 80.0 % to 81.0 %)." in notes
+    assert "D-SGD failed to train in seed 8" in notes
+
+
+def test_a_seed_that_is_far_for_every_model_gets_one_note(small):
+    histories = [history(seed, accuracy=0.4 if seed == 3 else 0.8) for seed in range(5)]
+    found = arm(histories, batch=16, rivals={2.0: histories})
+    (note,) = (note for note in notes_of(Plan(small()), [found], histories) if "far from" in note)
+    assert re.match("Seed 3 .* for D-SGD .* for centralized SGD .* for the SAM twin .* for centralized ×2", note)
+
+
+def test_a_rivals_failed_seed_is_named(small):
+    twice = five(0.0)
+    twice[3] = history(3, gain=-0.7, trained=(2.3, 0.3))
+    found = arm(five(0.0), batch=16, rivals={2.0: twice}, test_examples=360)
+    assert "Centralized training at twice the rate failed in seed 3" in answer_of([found])
+    (note,) = (note for note in notes_of(Plan(small()), [found], five(0.0)) if "eed 3" in note)
+    assert "2 times the learning rate failed to train in seed 3" in note
 
 
 @pytest.mark.parametrize(("loss", "noted"), [(0.6, True), (0.4, False)])
@@ -237,8 +272,20 @@ def random_arm(random, seeds, classes):
     return arm(histories, diverged, rivals, twin_is_centralized=linear, test_examples=360)
 
 
+def with_exponents(arms, random):
+    """Give each setting a rule for the learning rate, and exponents of both regularisers."""
+    exponents = [Interval(x, x - reach, x + reach, 5) for x in (-1, 0, 1) for reach in (0.05, 2)]
+    drawn = {str(one.settings): (random.choice([0, 0.5, 1, 1]), *random.choices(exponents, k=2)) for one in arms}
+    changed = []
+    for one in arms:
+        rule, own, centralized = drawn[str(one.settings)]
+        values = one.values | {"power": own, "power_centralized": centralized}
+        changed.append(replace(one, lr=0.01 * one.batch**rule, values=values))
+    return changed
+
+
 @pytest.mark.slow
-def test_every_answer_has_at_most_four_short_sentences():
+def test_every_answer_has_few_short_sentences_and_counts_no_settings():
     random = Random(0)
     pools = [
         [random_arm(random, seeds, classes) for _ in range(20)] for seeds in (1, 2, 5) for classes in (True, False)
@@ -251,9 +298,11 @@ def test_every_answer_has_at_most_four_short_sentences():
         settings, batches = random.choice(sweeps), random.choice([[64], [64, 512], [16, 64, 256, 1024]])
         pool = random.sample(random.choice(pools), random.choice([1, 2, 15]))
         arms = in_sweep(random.choices(pool, k=len(settings) * len(batches)), settings, batches)
+        arms = with_exponents(arms, random) if len(batches) > 1 else arms
         answer = answer_of(arms)
         sentences = sentences_of(answer)
-        assert len(sentences) <= 4, answer
+        assert len(sentences) <= 4 + (len(arms) > 1) + 2 * (len(batches) > 1), answer
+        assert not re.search(r"(\d|none) of \d+ (?!seeds)", answer), answer
         words = [re.sub(r" \[.*?\]| ± \S+", "", sentence).split() for sentence in sentences]
         assert max(map(len, words)) <= 25, answer
         assert not re.search(r";|  | [,.]|,,|None|nan|minim|generalis", answer), answer

@@ -31,6 +31,7 @@ def history(
     label_noise=0.0,
     fit=0.0,
     disagreement=0.0,
+    regulariser=1.0,
 ):
     """The twins end with `accuracy` and a test loss of 0.5, and D-SGD with `accuracy + gain` and `loss`.
 
@@ -60,7 +61,7 @@ def history(
             row |= {"centralized_distance": 1.0, "rotated_distance": 1.2 * math.exp(off)}
         if step in (10, 20) and spread:
             row |= {"explained_share": min(1.0, share + off), "explained_drift": 1.0}
-            row |= {"explained_regulariser": 0.1 + off, "explained_shrunk_1": share - 10 * abs(off)}
+            row |= {"explained_regulariser": regulariser * (0.1 + off), "explained_shrunk_1": share - 10 * abs(off)}
             for name, length in zip(("correction", "heterogeneity", "remainder"), terms or (), strict=False):
                 row[f"explained_{name}"] = length * math.exp(off)
         rows.append(row)

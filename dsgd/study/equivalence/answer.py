@@ -1,16 +1,28 @@
-"""Put the findings into at most four short sentences: test result, sharpness, SAM, the best rival, and what is open.
+"""Put the findings into short sentences: test result, sharpness, SAM, the best rival, and what is open.
 
 Each topic offers clauses from the most detailed to the briefest, and the first one that fits is used. Every difference
-is D-SGD's value minus the other model's.
+is D-SGD's value minus the other model's. With several batch sizes, the answer begins with those of `batch_scaling`.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import product
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from dsgd.statistics import FEW_SEEDS, Interval
+from dsgd.study.equivalence.batch_scaling import NO_EXPONENT, scaling_topics
+from dsgd.study.equivalence.clauses import (
+    IN_THE_TABLE,
+    first_short,
+    grouped,
+    is_short,
+    joined,
+    listed,
+    named_seeds,
+    outcomes,
+    where,
+)
 from dsgd.study.equivalence.comparison import (
     ACCURACY_MARGIN,
     BETTER,
@@ -18,27 +30,29 @@ from dsgd.study.equivalence.comparison import (
     DSGD_FAILED,
     FAILURES,
     LOSS_MARGIN,
+    MATCHES,
+    MISSES,
     RATIO,
     SHARE,
     SHARPNESS_MARGIN,
     TWIN_RATIO,
     best_rival,
     diverged_seeds,
+    failed_seeds,
     failures,
     has_accuracy,
     is_centralized,
     is_heterogeneous,
     is_mistuned,
-    is_within,
     measure_of,
     outcome_against,
+    sam_outcome,
     same_rate_outcome,
     who_failed,
 )
-from dsgd.study.equivalence.final_models import ratio_change, reference_of
+from dsgd.study.equivalence.final_models import reference_of
 from dsgd.study.equivalence.findings import (
     DSGD,
-    MOST,
     NOTHING,
     SAME_RATE,
     SOME,
@@ -53,22 +67,28 @@ from dsgd.study.equivalence.tables import (
     has_batches,
     has_separate_twin,
     hundredths,
-    name_of,
     percent,
     scale_of,
 )
 
 QUESTION = "Is D-SGD more accurate or flatter than centralized training, and does SAM explain the difference?"
-MOST_SENTENCES = 4
-MOST_WORDS = 25  # of a sentence, in which a confidence interval is part of its number
-INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
-LONGEST_PLACE = 40  # characters of the settings that one clause names; the table names all
-MOST_LISTED = 3  # settings whose numbers one clause gives
+BATCH_QUESTION = "Does D-SGD's sharpness regulariser decrease as the total batch size grows?"
+MOST_SENTENCES = 4  # of the answer about one setting
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
 NO_STABLE_RIVAL = "some centralized runs diverged at each other learning rate"
 MULTIPLES = {0.5: "half", 2.0: "twice"}
+FLATNESS = {
+    "flatter": "flatter",
+    "sharper": "sharper",
+    "equal": "about equally sharp",
+    "unclear": "of undecided flatness",
+    "unknown": "of unknown sharpness",
+}
+SAM_VERBS = {MATCHES: MATCHES, MISSES: MISSES, "unclear": "may match"}
+
+Place = Callable[[Sequence[Arm]], str]  # names some of the arms
 
 
 def answer_of(arms: Sequence[Arm]) -> str:
@@ -76,17 +96,28 @@ def answer_of(arms: Sequence[Arm]) -> str:
     trained = [arm for arm in arms if arm.seeds]
     if not trained:
         return "No answer: the runs diverged. Lower the learning rate."
-    if len(arms) == 1:
-        topics = [clauses(arms[0]) for clauses in (_test_result, _sharpness, _sam, _rival)]
-    else:
-        topics = [clauses(trained, arms) for clauses in (_test_results, _sharpnesses, _sam_shares, _rivals)]
-    topics = [clauses for clauses in (*topics, _limits(arms)) if clauses]
-
-    if len(topics) > MOST_SENTENCES:  # SAM then shares a sentence with the sharpness, or else with the rival
-        first = 1 if any(map(_is_short, _joined(topics[1], topics[2]))) else 2
-        topics[first : first + 2] = [_joined(topics[first], topics[first + 1])]
-    sentences = map(_first_short, topics)
+    topics = _of_one(arms[0]) if len(arms) == 1 else _of_several(trained, arms)
+    sentences = [first_short(clauses) for clauses in topics if clauses]
     return " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
+
+
+def _of_one(arm: Arm) -> list[list[str]]:
+    topics = [_test_result(arm), _sharpness(arm), _sam(arm), _rival(arm), _limits([arm])]
+    if sum(map(bool, topics)) > MOST_SENTENCES:  # SAM then shares a sentence with the sharpness, or else with the rival
+        first = 1 if any(map(is_short, joined(topics[1], topics[2]))) else 2
+        topics[first : first + 2] = [joined(topics[first], topics[first + 1])]
+    return topics
+
+
+def _of_several(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[list[str]]:
+    test_results, sam_shares = _test_results(trained, arms), _sam_shares(trained, arms)
+    if any(value_of(arm, "power").n for arm in arms):
+        topics = [*scaling_topics(arms), sam_shares, test_results]
+    else:
+        topics = [test_results, _sharpnesses(trained, arms), sam_shares]
+        if has_batches(arms):
+            topics.insert(0, [NO_EXPONENT])
+    return [*topics, _rivals(trained, arms), _limits(arms)]
 
 
 def sentences_of(answer: str) -> list[str]:
@@ -184,9 +215,9 @@ def _sam(arm: Arm) -> list[str]:
         clauses = [f"{control}, so gossip has no clear effect on sharpness for SAM to explain"]
         clauses.append("gossip leaves nothing clear for SAM to explain")
         if change_of(ratio):
-            clauses = [f"{control}, and {_reproduces(arm)} that difference", f"{_reproduces(arm)} gossip's effect"]
+            clauses = [f"{control}, and {_reproduces(arm, 'that difference')}", _reproduces(arm, "gossip's effect")]
     elif change_of(ratio):
-        clauses = [f"{_reproduces(arm)} this difference in log sharpness", f"{_reproduces(arm)} this difference"]
+        clauses = [_reproduces(arm, "this difference in log sharpness"), _reproduces(arm, "this difference")]
     else:
         clauses = ["there is no clear difference for SAM to explain"]
     if is_heterogeneous(arm):
@@ -194,13 +225,13 @@ def _sam(arm: Arm) -> list[str]:
     return clauses
 
 
-def _reproduces(arm: Arm) -> str:
+def _reproduces(arm: Arm, difference: str) -> str:
     share = value_of(arm, SHARE)
+    if sam_outcome(arm) == MISSES:
+        return f"the SAM twin {MISSES} {difference} ({percent(share)} explained)"
     if (share.lo or 0.0) >= SOME:
-        return f"the SAM twin reproduces {percent(share)} of"
-    if share.hi is not None and share.hi < SOME:
-        return "the SAM twin does not reproduce"
-    return "the SAM twin is not shown to reproduce"
+        return f"the SAM twin reproduces {percent(share)} of {difference}"
+    return f"the SAM twin is not shown to reproduce {difference}"
 
 
 def _rival(arm: Arm) -> list[str]:
@@ -240,28 +271,26 @@ def _multiple(factor: float) -> str:
 def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     """Compare the test results of several arms at the same learning rate."""
     reference = common_reference(arms)
-    groups = _grouped(trained, same_rate_outcome)
-    failed = [arm for arm in trained if arm.generalisation in FAILURES]
-    wins = len(groups.get("better", ())) or "none"
-    losses = len(groups.get("worse", ())) or "none"
-    counted = f"D-SGD clearly beats {reference} in {wins} of {len(arms)} settings, and loses in {losses}"
-    if failed:
-        return [f"at equal learning rates, {counted} (training failed in {len(failed)})"]
-    clauses = [f"at equal learning rates, {counted} on the test set"]
+    against = f"against {reference} at the same rate"
+    if failed := [arm for arm in trained if arm.generalisation in FAILURES]:
+        groups = grouped(failed, lambda arm: f"{who_failed(arm.generalisation, arm)} failed to train")
+        return [outcomes(groups, arms), "training failed in some settings (see the table)"]
+    in_table = f"{against}, D-SGD's test result {IN_THE_TABLE}"
     if len({*map(has_accuracy, trained)}) > 1:
-        return clauses
+        return [in_table]
 
     measure = measure_of(trained[0])
-    subject = f"against {reference} at equal learning rates, D-SGD's test {measure} is"
+    groups = grouped(trained, same_rate_outcome)
     phrases = {outcome: _relation(outcome, measure) for outcome in groups} | {"unclear": "undecided"}
-    named = f"{subject} {_clauses(groups, phrases, arms)}"
+    relations = {phrases[outcome]: some for outcome, some in groups.items()}
+    subject = f"{against}, D-SGD's test {measure} is"
+    named = f"{subject} {outcomes(relations, arms)}"
     if set(groups) == {"worse"} and all(map(_fits_less, trained)):
-        return [f"{named}, as is its training {measure}", named, *clauses]
-    places = {_where([arm], arms): arm for arm in trained}
-    if measure == "loss" or len(places) < len(trained):
-        return [named, *clauses]
-    scores = _listed([f"{_score(arm, reference_of(arm))} {place}" for place, arm in places.items()])
-    return [f"against {reference} at equal learning rates, D-SGD scores {scores} on test data", named, *clauses]
+        return [f"{named}, as is its training {measure}", named, in_table]
+    scores = listed([f"{_score(arm, reference_of(arm))}{where([arm], arms)}" for arm in trained])
+    if measure == "loss":
+        return [f"{subject} {outcomes(relations, arms, lambda arm: _score(arm, reference_of(arm)))}", named, in_table]
+    return [f"{against}, D-SGD scores {scores} on test data", named, in_table]
 
 
 def _fits_less(arm: Arm) -> bool:
@@ -270,47 +299,30 @@ def _fits_less(arm: Arm) -> bool:
 
 
 def _sharpnesses(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    scale = scale_of(trained)
-    first, last = trained[0], trained[-1]
-    change = ratio_change(first, last)
-    if has_batches(arms) and all(arm.settings == first.settings for arm in arms) and first is not last and change.n:
-        before, after = (hundredths(value_of(arm, RATIO)) for arm in (first, last))
-        trend = {-1: "a clear fall", 0: "not clearly batch-dependent", 1: "a clear rise"}[change_of(change)]
-        claim = f"at equal steps, D-SGD is {before} times as sharp"
-        rest = f"at batch size {first.batch} and {after} at {last.batch}{scale}: {trend} (×{hundredths(change)})"
-        return [f"{claim} as {common_reference(arms)} {rest}", f"{claim} {rest}"]
-
-    groups = _grouped(trained, lambda arm: arm.flatness)
-    phrases = {
-        "flatter": "flatter",
-        "sharper": "sharper",
-        "equal": "about equally sharp",
-        "unclear": "of undecided flatness",
-        "unknown": "of unknown sharpness",
-    }
-    flatter = len(groups.get("flatter", ())) or "none"
-    sharper = len(groups.get("sharper", ())) or "none"
-    subject = f"D-SGD's final model{scale} is"
-    counted = f"{subject} clearly flatter in {flatter} of {len(arms)} settings and sharper in {sharper}"
-    return [_first_short([f"{subject} {_clauses(groups, phrases, arms)}", counted])]
+    groups = {FLATNESS[flatness]: some for flatness, some in grouped(trained, lambda arm: arm.flatness).items()}
+    subject = f"D-SGD's final model{scale_of(trained)} is"
+    clauses = [f"{subject} {outcomes(groups, arms)}", f"D-SGD's sharpness{scale_of(trained)} {IN_THE_TABLE}"]
+    if all(value_of(arm, RATIO).n for arm in trained):
+        with_ratios = outcomes(groups, arms, lambda arm: f"ratio {hundredths(value_of(arm, RATIO))}")
+        clauses.insert(0, f"{subject} {with_ratios}")
+    return clauses
 
 
 def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    """Say where the SAM twin matches D-SGD's change of sharpness. Arms without a change have nothing to explain."""
     against = " from the fair twin" if any(map(has_separate_twin, trained)) else ""
-    changed = [arm for arm in trained if change_of(value_of(arm, TWIN_RATIO))]
-    explained = [arm for arm in changed if is_within(value_of(arm, SHARE), MOST, 1 / MOST)]
-    if not changed:
-        clauses = [f"D-SGD has no clear sharpness difference{against} to explain"]
-    elif not explained:
-        clauses = [f"SAM is not shown to match any sharpness difference{against}", "SAM is not shown to match D-SGD"]
-    else:
-        shares = _span([100 * (value_of(arm, SHARE).estimate or 0.0) for arm in explained], ".0f")
+    clauses = [f"D-SGD has no clear sharpness difference{against} for SAM to explain"]
+    if changed := [arm for arm in trained if sam_outcome(arm)]:
+        groups: dict[str, list[Arm]] = {}
+        for outcome, some in grouped(changed, sam_outcome).items():
+            groups[f"{SAM_VERBS[outcome]} it" if groups else f"{SAM_VERBS[outcome]} D-SGD's sharpness"] = some
         clauses = [
-            f"the SAM twin reproduces {shares} % of the sharpness difference{against} {_where(explained, arms)}",
-            f"the SAM twin roughly matches D-SGD's sharpness in {len(explained)} of {len(arms)} settings",
+            f"the SAM twin {outcomes(groups, arms, lambda arm: f'{percent(value_of(arm, SHARE))} explained')}",
+            f"the SAM twin {outcomes(groups, arms)}",
+            f"the sharpness that the SAM twin explains {IN_THE_TABLE}",
         ]
     if heterogeneous := [arm for arm in trained if is_heterogeneous(arm)]:
-        remark = f"data heterogeneity dominates the gradient difference {_where(heterogeneous, arms)}"
+        remark = f"data heterogeneity dominates the gradient difference{where(heterogeneous, arms)}"
         clauses.insert(0, f"{clauses[0]}, while {remark}")
     return clauses
 
@@ -321,43 +333,50 @@ def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     best = [(arm, rival) for arm in trained if (rival := best_rival(arm))]
     if not best:
         return [NO_STABLE_RIVAL]
-    beaten = sum(outcome_against(arm, rival) == "worse" for arm, rival in best) or "none"
-    counted = f"another centralized learning rate clearly beats D-SGD in {beaten} of {len(best)} comparisons"
-    if len(best) < len(arms) or len(arms) > MOST_LISTED or not all(map(has_accuracy, arms)):
-        return [counted]
-    scores = _listed([_score(arm, rival).removesuffix(" points") for arm, rival in best])
-    return [
-        f"against centralized training at the best other learning rate tried, D-SGD scores {scores} points in turn",
-        f"D-SGD scores {scores} points against the best other centralized rate",
-        counted,
-    ]
+    clauses = ["no other centralized learning rate clearly beats D-SGD"]
+    if beaten := [arm for arm, rival in best if outcome_against(arm, rival) == "worse"]:
+        claim = "another centralized learning rate clearly beats D-SGD"
+        clauses = [f"{claim}{where(beaten, arms)}", f"{claim} in some settings (see the table)"]
+    if all(map(has_accuracy, trained)):
+        scores = listed([f"{_score(arm, rival)}{where([arm], arms)}" for arm, rival in best])
+        clauses.insert(0, f"against the best other centralized learning rate, D-SGD scores {scores}")
+    return clauses
 
 
 def _limits(arms: Sequence[Arm]) -> list[str]:
     """Say what has diverged, where the test set is the limit, and how many seeds would decide the rest."""
+    facts = _limiting_facts(arms, partial(where, arms=arms))
+    # The table has what does not fit.
+    clauses = [", and ".join(facts[:count]) for count in range(len(facts), 0, -1)]
+    return [*clauses, *_limiting_facts(arms, lambda _: " in some settings")[:1]]
+
+
+def _limiting_facts(arms: Sequence[Arm], place: Place) -> list[str]:
     facts = []
-    advice = _seed_advice(arms)
-    if any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
+    advice = _seed_advice(arms, place)
+    if lost := [arm for arm in arms if not arm.seeds]:
+        facts.append(f"all seeds diverged{place(lost)}")
+    elif any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
         facts.append("diverged runs are not counted")
+    for arm in arms:
+        if (rival := best_rival(arm)) and (seeds := failed_seeds(arm, rival)):
+            rate = _multiple(arm.rivals[rival])
+            facts.append(f"centralized training at {rate} the rate failed in {named_seeds(seeds)}{place([arm])}")
     if mistuned := [arm for arm in arms if is_mistuned(arm)]:
-        where = f" {_where(mistuned, arms)}" if len(arms) > 1 else ""
-        facts.append(f"the learning rate needs tuning{where} before these comparisons mean much")
+        facts.append(f"the learning rate needs tuning{place(mistuned)} before these comparisons mean much")
     if limited := [arm for arm in arms if arm.limited_by_test_set]:
         examples = _span([arm.test_examples for arm in limited], ",")
-        fact = f"{examples} test examples, not the seeds, limit the {measure_of(limited[0])} comparison"
-        if len(arms) > 1:
-            fact += f" {_where(limited, arms)}"
-        elif not advice and same_rate_outcome(arms[0]) == "unclear":
+        fact = f"{examples} test examples, not the seeds, limit the {measure_of(limited[0])} comparison{place(limited)}"
+        if len(arms) == 1 and not advice and same_rate_outcome(arms[0]) == "unclear":
             fact += " at the same learning rate"
         facts.append(f"the {fact}")
     if advice:
         facts.append(advice)
-    # The table has what does not fit.
-    return [", and ".join(facts[:count]) for count in range(len(facts), 0, -1)]
+    return facts
 
 
-def _seed_advice(arms: Sequence[Arm]) -> str:
-    """Say how many seeds would decide the first open question; nothing if seeds decide none."""
+def _seed_advice(arms: Sequence[Arm], place: Place) -> str:
+    """Say how many seeds would decide the first open question somewhere; nothing if seeds decide none."""
     for name, question in OPEN.items():
         undecided = [arm for arm in arms if name in arm.seeds_needed]
         if name == "generalisation":
@@ -365,8 +384,7 @@ def _seed_advice(arms: Sequence[Arm]) -> str:
         if not undecided:
             continue
         trained = max(arm.seeds + len(arm.diverged) for arm in undecided)
-        feasible = [arm for arm in undecided if arm.seeds_needed[name]]
-        total = max((arm.seeds_needed[name] or 0 for arm in feasible), default=None)
+        total = min(filter(None, (arm.seeds_needed[name] for arm in undecided)), default=None)
         if total and all(arm.seeds == 1 for arm in undecided):
             return f"one seed decides nothing: start with --seeds {total}"
         if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
@@ -374,61 +392,12 @@ def _seed_advice(arms: Sequence[Arm]) -> str:
         if total is None:
             if name == "generalisation" and undecided[0].test_examples:
                 question += f" on {_span([arm.test_examples for arm in undecided], ',')} examples"
-            return f"even {most_feasible(trained)} seeds may not decide {question}"
-        where = f" {_where(feasible, arms)}" if len(feasible) < len(arms) else ""
-        return f"about {total} seeds would probably decide {question}{where} (--seeds {total})"
+            return f"even {most_feasible(trained)} seeds may not decide {question}{place(undecided)}"
+        nearest = [arm for arm in undecided if arm.seeds_needed[name] == total]
+        return f"about {total} seeds would probably decide {question}{place(nearest)} (--seeds {total})"
     return ""
-
-
-def _grouped(arms: Sequence[Arm], outcome: Callable[[Arm], str]) -> dict[str, list[Arm]]:
-    """Group the arms by an outcome, in their order, but with the undecided ones last."""
-    groups: dict[str, list[Arm]] = {}
-    for arm in sorted(arms, key=lambda arm: outcome(arm) == "unclear"):
-        groups.setdefault(outcome(arm), []).append(arm)
-    return groups
-
-
-def _clauses(groups: Mapping[str, Sequence[Arm]], phrases: Mapping[str, str], arms: Sequence[Arm]) -> str:
-    """List the phrase of each outcome with the arms where it holds."""
-    return _listed([f"{phrases[outcome]} {_where(some, arms)}" for outcome, some in groups.items()])
-
-
-def _where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
-    """Name some of several arms: by their batch sizes, by one setting that selects them, or by their number."""
-    if len(some) == len(arms):
-        which = "both" if len(arms) == 2 else "all"
-        return f"in {which} settings" if arms[0].settings else f"at {which} batch sizes"
-    names = []
-    totals = [*dict.fromkeys(arm.batch for arm in some)]
-    if has_batches(arms) and len(totals) <= 3 and [arm for arm in arms if arm.batch in totals] == some:
-        noun = "batch size" if len(totals) == 1 else "batch sizes"
-        names.append(f"at {noun} {_listed([*map(str, totals)])}")
-    for name, value in some[0].settings.items():
-        if [arm for arm in arms if arm.settings.get(name) == value] == some:
-            names.append(f"for {name}={value}")
-    if len(some) == 1:
-        names.append(f"for {name_of(some[0])}")
-    short = (name for name in names if len(name) <= LONGEST_PLACE and len(name.split()) <= 7)
-    return next(short, f"in {len(some)} of {len(arms)} settings")
 
 
 def _span(numbers: Sequence[float], form: str) -> str:
     """Format the least and the greatest number, or one if they print alike."""
     return " to ".join(dict.fromkeys(format(number, form) for number in (min(numbers), max(numbers))))
-
-
-def _listed(texts: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))
-
-
-def _joined(firsts: Iterable[str], seconds: Iterable[str]) -> list[str]:
-    return [f"{first}, and {second}" for first, second in product(firsts, seconds)]
-
-
-def _is_short(sentence: str) -> bool:
-    return len(INTERVAL.sub("", sentence).split()) <= MOST_WORDS
-
-
-def _first_short(sentences: Sequence[str]) -> str:
-    """Return the first sentence that is short enough, or else the last one."""
-    return next(filter(_is_short, sentences), sentences[-1])

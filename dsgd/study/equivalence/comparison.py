@@ -14,6 +14,7 @@ from dsgd.study.equivalence.findings import (
     DSGD,
     FAIR_TWIN,
     LEAST_CHANGE,
+    MOST,
     NOTHING,
     SAME_RATE,
     SOME,
@@ -41,12 +42,25 @@ FAILURES = (CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED)
 RATIO = f"compared_ratio_{DSGD}"
 TWIN_RATIO = f"sharpness_ratio_vs_{FAIR_TWIN}"  # the difference that the theorem is about
 SHARE = "compared_sharpness_share"
+MATCHES, MISSES = "matches", "clearly misses"
 Question = tuple[str, list[float], list[Region]]  # its name, each seed's number, and where an interval would decide it
 
 
 def _open_share(arm: Arm) -> Iterator[Question]:
     if change_of(value_of(arm, TWIN_RATIO)) and not excludes(value_of(arm, SHARE), SOME):
-        yield "SAM", missed_changes(arm), [(-math.inf, 1 - SOME), (1 - SOME, math.inf)]
+        yield "SAM", missed_changes(arm), [(-math.inf, 1 - SOME), (1 - MOST, math.inf)]
+
+
+def sam_outcome(arm: Arm) -> str:
+    """Compare the SAM twin's change of sharpness with D-SGD's: `MATCHES`, `MISSES`, "unclear", or "" without one."""
+    share = value_of(arm, SHARE)
+    if not change_of(value_of(arm, TWIN_RATIO)):
+        return ""
+    if is_within(share, MOST, 1 / MOST):
+        return MATCHES
+    if is_within(share, -math.inf, MOST) or is_within(share, 1 / MOST, math.inf):
+        return MISSES
+    return "unclear"
 
 
 def compared(arm: Arm, sam_question: Callable[[Arm], Iterator[Question]] = _open_share) -> Arm:
@@ -59,7 +73,9 @@ def compared(arm: Arm, sam_question: Callable[[Arm], Iterator[Question]] = _open
     if arm.generalisation == BOTH_FAILED or is_mistuned(arm):  # more seeds would train no better
         return arm
     trained = arm.seeds + len(arm.diverged)
-    questions = (*_open_flatness(arm), *sam_question(arm))
+    questions = [*_open_flatness(arm)]
+    if sam_outcome(arm) != MISSES:
+        questions += sam_question(arm)
     needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in questions}
     arm = replace(arm, seeds_needed=needed)
     return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
@@ -121,10 +137,10 @@ def is_mistuned(arm: Arm) -> bool:
     return best - max(given) > FAR_BEHIND
 
 
-def failures(arm: Arm) -> dict[int, str]:
-    """Return the seeds in which D-SGD, its reference or both failed to train. Runs without curves have none."""
+def failures(arm: Arm, rival: str = "") -> dict[int, str]:
+    """Return the seeds in which D-SGD, a rival (by default the reference) or both failed to train, by the curves."""
     found = {}
-    reference = reference_of(arm)
+    reference = rival or reference_of(arm)
     for seed, values in arm.by_seed.items():
         if seed in diverged_seeds(arm, reference):
             found[seed] = CENTRALIZED_FAILED
@@ -143,6 +159,11 @@ def failures(arm: Arm) -> dict[int, str]:
         elif centralized_fall > CLEAR_PROGRESS and own_fall < LEAST_PROGRESS * centralized_fall:
             found[seed] = DSGD_FAILED
     return found
+
+
+def failed_seeds(arm: Arm, rival: str) -> list[int]:
+    """Return the seeds in which a rival diverged or failed to train, while D-SGD trained."""
+    return [seed for seed, failure in failures(arm, rival).items() if failure == CENTRALIZED_FAILED]
 
 
 def who_failed(failure: str, arm: Arm) -> str:

@@ -1,4 +1,4 @@
-"""Draw what SAM explains: the fraction, the sharpness and the theorem's limit, over the steps or over a sweep."""
+"""Draw what SAM explains: the fraction, the sharpness, the theorem's limit, and the scaling with the batch size."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import groupby, zip_longest
+from itertools import zip_longest
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -14,8 +14,29 @@ from dsgd.reports.figures import COLOURS, INK, Figure, canvas, rendered
 from dsgd.reports.paper import DASHES, given_axes, root_figure, save
 from dsgd.reports.plots import MARKERS, Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.findings import DIVISORS, DSGD, MISSING, Arm, middle_in_words, seed_values, value_of
-from dsgd.study.equivalence.tables import TERM_LABELS, has_batches, hundredths, linear_theory, models_of, setting_of
+from dsgd.study.equivalence.clauses import grouped
+from dsgd.study.equivalence.findings import (
+    CENTRALIZED_POWER,
+    CENTRALIZED_REGULARISER,
+    DIVISORS,
+    DSGD,
+    MISSING,
+    Arm,
+    middle_in_words,
+    seed_values,
+    value_of,
+)
+from dsgd.study.equivalence.tables import (
+    TERM_LABELS,
+    common_reference,
+    has_batches,
+    hundredths,
+    linear_theory,
+    models_of,
+    reference_label,
+    scale_of,
+    setting_of,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,6 +50,9 @@ WIDTH, LETTERS = 9.6, 44  # inches of the figure, and the letters that fit below
 # Each marker has one meaning. Models have `plots.MARKERS`; arms have asterisks and settings stars, with ever more rays.
 SHARE_MARKERS, TERM_MARKERS = "ph", "<>d"
 STAR, ASTERISK = 1, 2  # matplotlib's numbers
+REGULARISERS = {"D-SGD": ("regulariser", "power"), "centralized": (CENTRALIZED_REGULARISER, CENTRALIZED_POWER)}
+
+Panel = Callable[["Axes", Sequence[Arm]], str]  # draws, and returns its caption
 
 
 class Point(NamedTuple):
@@ -40,19 +64,29 @@ class Point(NamedTuple):
 
 def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     """Draw the panels for which the arms have numbers, and also save them as `out`, a PDF, SVG or PNG file."""
-    with _drawing(arms) as (drawing, caption):
-        figure = rendered(drawing, "How much of D-SGD average-direction SAM explains", caption)
+    return _rendered(arms, _panels_of(arms), "How much of D-SGD average-direction SAM explains", out)
+
+
+def scaling_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
+    """Draw both regularisers and the flattening over the batch size, and also save them as `out`."""
+    return _rendered(arms, SCALING_PANELS, "Regularisers and flattening over the batch size", out)
+
+
+def _rendered(arms: Sequence[Arm], panels: Sequence[Panel], title: str, out: Path | None) -> Figure:
+    with _drawing(arms, panels) as (drawing, caption):
+        figure = rendered(drawing, title, caption)
         if out:
             save(drawing, out)
         return figure
 
 
-def draw_figure(arms: Sequence[Arm], ax: object = None) -> Drawing:
-    """Draw the panels as a new matplotlib figure, or on the user's axes."""
+def draw_figure(arms: Sequence[Arm], ax: object = None, panels: Sequence[Panel] = ()) -> Drawing:
+    """Draw the panels, by default those of `figure_of`, as a new matplotlib figure or on the user's axes."""
+    if not panels:
+        panels = _panels_of(arms)
     if ax is None:
-        with _drawing(arms) as (drawing, _):
+        with _drawing(arms, panels) as (drawing, _):
             return drawing
-    panels = _panels_of(arms)
     every = given_axes(ax, len(panels))
     for axes, panel in zip(every, panels, strict=True):
         panel(axes, arms)
@@ -63,7 +97,7 @@ def draw_figure(arms: Sequence[Arm], ax: object = None) -> Drawing:
     return root_figure(every[0])
 
 
-def _panels_of(arms: Sequence[Arm]) -> list[Callable[[Axes, Sequence[Arm]], str]]:
+def _panels_of(arms: Sequence[Arm]) -> list[Panel]:
     """Return the functions that each draw a panel and return its caption."""
     needs = {
         _sharpness: [f"sharpness_{DSGD}"],
@@ -76,9 +110,8 @@ def _panels_of(arms: Sequence[Arm]) -> list[Callable[[Axes, Sequence[Arm]], str]
 
 
 @contextmanager
-def _drawing(arms: Sequence[Arm]) -> Iterator[tuple[Drawing, str]]:
+def _drawing(arms: Sequence[Arm], panels: Sequence[Panel]) -> Iterator[tuple[Drawing, str]]:
     """Yield the drawing and its caption, while the style of pages applies."""
-    panels = _panels_of(arms)
     across = 3 if len(panels) == 3 and len(arms) <= 4 and not _are_numbered(arms) else min(2, len(panels))
     down, captions = math.ceil(len(panels) / across), []
     with canvas(down * (3.5 + 0.1 * len(arms)) + 0.5 * (across == 3), WIDTH) as (drawing, whole):
@@ -149,7 +182,10 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
         style = DOTTED if len(arms) == 1 else DOTTED | {"linestyle": "", "marker": "_", "markersize": 24}
         axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
     axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel=ylabel)
-    if top > 0:
+    if len(arms) > 1 and axes.dataLim.y0 > 0:  # one wide interval would flatten a linear axis
+        axes.set_yscale("log")
+        plain_log_ticks(axes)
+    elif top > 0:
         axes.set_ylim(min(0.0, axes.dataLim.y0), 1.04 * top)
     return caption
 
@@ -179,26 +215,68 @@ def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
 
 
 def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
-    axes.set(title="SAM's regulariser", xlabel="total batch size", ylabel="rise of the loss")
-    positive = (arm for arm in arms if (value_of(arm, "regulariser").estimate or 0.0) > 0)
-    for place, (setting, group) in enumerate(groupby(positive, setting_of)):
-        first, *_ = some = [*group]
-        found = {float(arm.batch): _on_log_axis(_point(arm, "regulariser")) for arm in some}
-        label = f"{setting} exponent {hundredths(first.values['power'])}".strip()
-        _curve(axes, found, _uncoloured(place, label, (6 + place, STAR, 0)))
-        power = linear_theory(first, arms)
-        start = found[min(found)].mean.estimate or 0.0
-        theory = [start * (total / min(found)) ** power for total in found]
-        axes.plot([*found], theory, label="" if place else f"linear theory: {power:g}", **DOTTED)
-    axes.set(xscale="log", yscale="log")
-    plain_log_ticks(axes)
-    totals = sorted({int(arm.batch) for arm in arms})
-    axes.set_xticks(totals, map(str, totals))
-    axes.set_xticks([], minor=True)
+    for place, series in enumerate(grouped(arms, setting_of).values()):
+        first = series[0]
+        for model, (label, (name, power)) in enumerate(REGULARISERS.items()):
+            if not first.settings:  # a sweep's legend has no room for it
+                label += f", exponent {hundredths(value_of(first, power))}"
+            _over_batches(axes, series, name, _setting_style(model, label, first, place))
+        if drawn := [arm for arm in series if (value_of(arm, "regulariser").estimate or 0.0) > 0]:
+            totals, exponent = [float(arm.batch) for arm in drawn], linear_theory(first, arms)
+            start = value_of(drawn[0], "regulariser").estimate or 0.0
+            theory = [start * (total / totals[0]) ** exponent for total in totals]
+            axes.plot(totals, theory, label="" if place else f"D-SGD in linear theory: {exponent:g}", **DOTTED)
+    axes.set(title="Regularisers", ylabel="added loss", yscale="log")
+    _mark_batches(axes, arms)
     return (
-        "The regulariser is the mean rise of the loss under SAM's perturbations. Linear theory holds far below the "
-        "stability threshold, where gradient noise alone separates the replicas."
+        "D-SGD's regulariser is the mean rise of the loss under SAM's perturbations, and centralized SGD's is "
+        "lr / (4 B) times the gradient variance. Linear theory holds far below the stability threshold, where gradient "
+        "noise alone separates the replicas."
     )
+
+
+def _flattening(axes: Axes, arms: Sequence[Arm]) -> str:
+    for place, series in enumerate(grouped(arms, setting_of).values()):
+        first = series[0]
+        _over_batches(axes, series, f"compared_ratio_{DSGD}", _setting_style(0, "D-SGD", first, place))
+        twin = _setting_style(2, "SAM twin", first, place) | {"markerfacecolor": "none"}
+        _over_batches(axes, series, f"compared_ratio_{first.twins[1]}", twin)
+    axes.axhline(1, **DOTTED)
+    axes.set(title="Flattening (up is flatter)", ylabel=f"sharpness / {reference_label(arms)}", yscale="log")
+    bottom, top = axes.get_ylim()
+    axes.set_ylim(max(top, 1.1), min(bottom, 0.45))  # a negligible flattening must look small
+    _mark_batches(axes, arms)
+    return (
+        f"The final sharpness{scale_of(arms)}, relative to that of {common_reference(arms)} at the same learning rate."
+    )
+
+
+SCALING_PANELS = (_regulariser, _flattening)
+
+
+def _setting_style(model: int, label: str, arm: Arm, place: int) -> dict[str, Any]:
+    """Return a model's style, with the marker and the dashes of a swept setting."""
+    if not arm.settings:
+        return model_style(model, label)
+    marks = {"marker": (6 + place, STAR, 0), "markersize": 8, "linestyle": DASHES[place % len(DASHES)]}
+    return model_style(model, f"{setting_of(arm)}: {label}") | marks
+
+
+def _over_batches(axes: Axes, series: Sequence[Arm], name: str, style: dict[str, Any]) -> None:
+    positive = [arm for arm in series if (value_of(arm, name).estimate or 0.0) > 0]
+    _curve(axes, {float(arm.batch): _on_log_axis(_point(arm, name)) for arm in positive}, style)
+
+
+def _mark_batches(axes: Axes, arms: Sequence[Arm]) -> None:
+    """Mark the batch sizes, with their learning rates unless these differ between the settings."""
+    plain_log_ticks(axes)
+    axes.set_xscale("log")
+    rates = {arm.batch: arm.lr for arm in arms}
+    shares_rates = all(rates[arm.batch] == arm.lr for arm in arms)
+    labels = [f"{total}\nlr {lr:.3g}" if shares_rates else str(total) for total, lr in rates.items()]
+    axes.set_xticks([*map(float, rates)], labels)
+    axes.set_xticks([], minor=True)
+    axes.set_xlabel("total batch size")
 
 
 def _on_log_axis(point: Point) -> Point:

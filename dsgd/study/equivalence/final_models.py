@@ -109,12 +109,12 @@ def reference_of(arm: Arm) -> str:
     return SAME_RATE if SAME_RATE in arm.rivals else FAIR_TWIN
 
 
-def ratio_change(first: Arm, last: Arm) -> Interval:
-    """Return the factor by which D-SGD's sharpness ratio grows from one arm to another, paired by seed."""
+def ratio_change(first: Arm, last: Arm, name: str = f"compared_ratio_{DSGD}") -> Interval:
+    """Return the factor by which a value, by default D-SGD's sharpness ratio, grows between arms, paired by seed."""
     factors = []
     for seed, values in first.by_seed.items():
-        before = values.get(f"compared_ratio_{DSGD}")
-        after = last.by_seed.get(seed, {}).get(f"compared_ratio_{DSGD}")
+        before = values.get(name)
+        after = last.by_seed.get(seed, {}).get(name)
         if before and after:
             factors.append(after / before)
     return of_positive(factors)

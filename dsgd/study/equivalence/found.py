@@ -16,20 +16,22 @@ from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
 from dsgd.reports.paper import ENDINGS, check_ending, drawn
+from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
 from dsgd.study.analysis.figure import finished_figure
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.results import Results
-from dsgd.study.equivalence.answer import INTERVAL, QUESTION, sentences_of
+from dsgd.study.equivalence.answer import BATCH_QUESTION, QUESTION, sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
+from dsgd.study.equivalence.clauses import INTERVAL
 from dsgd.study.equivalence.comparison_figure import comparison_of, draw_comparison
 from dsgd.study.equivalence.curves import panels_of, save_curves
-from dsgd.study.equivalence.figure import draw_figure, figure_of
+from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure, figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
-from dsgd.study.equivalence.tables import overviews_of, quantities_of
+from dsgd.study.equivalence.tables import batch_table, overviews_of, quantities_of
 from dsgd.study.equivalence.upgrade import overview_in
 from dsgd.study.report import prose
 
@@ -38,13 +40,14 @@ if TYPE_CHECKING:
 
     from dsgd.study.analysis.figure import Plotted
 
-FIGURE, CURVES, COMPARISON = "answer.svg", "accuracy.svg", "comparison.svg"
+FIGURE, CURVES, COMPARISON, SCALING = "answer.svg", "accuracy.svg", "comparison.svg", "scaling.svg"
 # The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
 NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 # The stored findings name the command's options. A display in Python names the keywords.
 KEYWORDS = {
     "--seeds ": "seeds=",
     "=average_second_moments": '="average_second_moments"',
+    "--rate scaled": 'rate="scaled"',
     "--examples": "examples=",
     "--lr-factors": "lr_factors=",
     "--no-baseline (in Python, baseline=False)": "baseline=False",
@@ -52,6 +55,7 @@ KEYWORDS = {
 }
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
+SAM_TWIN = "The SAM twin is one model that takes its gradients at weights perturbed like D-SGD's replicas."
 WIDTH = 100
 NO_BREAK = "\N{NO-BREAK SPACE}"
 
@@ -63,7 +67,7 @@ class Found:
     Printing it shows the answer, the main numbers and the broken assumptions.
 
     Attributes:
-        answer: The answer in at most four sentences.
+        answer: The answer in a few sentences; at most four for one setting and batch size.
         setting: One line that names the dataset, model, graph, n and steps.
         assumptions: The theorem's assumptions that the run breaks, by name, each with an explanation.
         arms: An `Arm` for each total batch size. In a sweep, each key is a `Key` of the swept settings, followed by
@@ -98,6 +102,8 @@ class Found:
     """The figure of `plot_comparison`, as SVG."""
     runs: InitVar[Results | None] = None
     """The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`."""
+    scaling: Figure | None = field(default=None, kw_only=True)
+    """The figure of `plot_scaling`, as SVG; None without several batch sizes."""
 
     def __post_init__(self, runs: Results | None) -> None:
         # The runs hold the user's model and data, which `asdict` must not copy, and pickle may be unable to.
@@ -129,6 +135,9 @@ class Found:
                 "folder": self.folder,
             }
         )
+        for table in self._batch_tables:
+            lines, _, caption = str(table).rpartition("\n\n")
+            found["batch_table"] = f"{lines}\n{fill(caption, WIDTH)}".replace("−", "-")
         for arm in found["arms"]:
             del arm["labels"], arm["_main_table"]  # the table has them
         return found
@@ -190,6 +199,23 @@ class Found:
         """
         return finished_figure(draw_comparison([*self.arms.values()], ax), out, ax)
 
+    def plot_scaling(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
+        """Plot the regularisers of D-SGD and centralized SGD, and D-SGD's flattening, over the total batch size.
+
+        Args:
+            out: A PDF, SVG or PNG file to write.
+            ax: A sequence of two matplotlib axes to draw on.
+
+        Returns:
+            The matplotlib figure, or `ax` if it was given.
+
+        Raises:
+            ValueError: The equivalence has only one batch size.
+        """
+        if self.scaling is None:
+            raise KnobError("batches", "got one batch size; expected several, as in batches=[128, 1024]")
+        return finished_figure(draw_figure([*self.arms.values()], ax, SCALING_PANELS), out, ax)
+
     def save(self, path: str | Path) -> None:
         """Write the main tables, or the figure of `plot`.
 
@@ -200,7 +226,7 @@ class Found:
         if file.suffix.lower() in ENDINGS:
             figure_of([*self.arms.values()], file)
             return
-        tables = overviews_of([*self.arms.values()])
+        tables = [*overviews_of([*self.arms.values()]), *self._batch_tables]
         if file.suffix.lower() == ".tex":
             write_atomically(file, "\n\\medskip\n\n".join(table.latex() for table in tables))
         else:
@@ -219,8 +245,17 @@ class Found:
     @property
     def _figures(self) -> dict[str, Figure]:
         """Return the figures in the report's order, by the names of their files."""
-        figures = {COMPARISON: self.comparison, CURVES: self.curves, FIGURE: self.figure}
+        figures = {SCALING: self.scaling, COMPARISON: self.comparison, CURVES: self.curves, FIGURE: self.figure}
         return {name: figure for name, figure in figures.items() if figure}
+
+    @property
+    def _batch_tables(self) -> list[PaperTable]:
+        """Return the short table below the answer, if there are several batch sizes."""
+        return [batch_table([*self.arms.values()])] if self.scaling else []
+
+    @property
+    def _question(self) -> str:
+        return BATCH_QUESTION if self.scaling else QUESTION
 
     def _next_calls(self) -> list[str]:
         if not any(arm.values for arm in self.arms.values()):
@@ -243,7 +278,8 @@ class Found:
     def _repr_html_(self) -> str:
         """Return answer, figures and tables for notebooks."""
         summary = self._python_summary()
-        parts = [f"<p>{element('b', summary['answer'])}</p>", element("p", self.setting)]
+        parts = [f"<p>{element('b', summary['answer'])}</p>", *(table._html() for table in self._batch_tables)]
+        parts.append(element("p", f"{SAM_TWIN} {self.setting}"))
         first, *others = self._figures.values()
         parts.append(first._repr_html_())
         for figure in others:  # Jupyter puts a long output into a small box
@@ -260,9 +296,10 @@ class Found:
 
     def page(self) -> str:
         """Return the report as one HTML page."""
-        words = {"question": QUESTION, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
+        words = {"question": self._question, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
         is_decided = all(arm.seeds and not arm.seeds_needed for arm in self.arms.values())
-        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided}
+        tables = [Table("By batch size", table.columns, table.rows, table.notes[0]) for table in self._batch_tables]
+        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "batch_tables": tables}
         figures = inline([*self._figures.values()])
         return without_controls(template("equivalence.html.j2").render(found=self, drawn=figures, **answer, **words))
 
@@ -271,8 +308,9 @@ class Found:
         lines = [self.table.columns, ["---"] * len(self.table.columns), *self.table.rows]
         broken = [f"- **{plain(TITLES.get(name, name))}**: {plain(why)}" for name, why in self.assumptions.items()]
         parts = [
-            f"# {QUESTION}",
+            f"# {self._question}",
             f"**{prose(self.answer)}**",
+            *(table.markdown().rstrip() for table in self._batch_tables),
             *(f"![{figure.title}]({name})" for name, figure in self._figures.items()),
             plain(self.setting),
             *([f"## {BREAKS}", "\n".join(broken)] if broken else [BREAKS_NONE]),
@@ -315,7 +353,8 @@ def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
 
     broken = _broken(summary)
     answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
-    parts = [answer, fill(summary["setting"], WIDTH), overview_in(summary)]
+    parts = [answer, summary["batch_table"]] if "batch_table" in summary else [answer]
+    parts += [f"{SAM_TWIN}\n{fill(summary['setting'], WIDTH)}", overview_in(summary)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
     lines = next_lines(calls)

@@ -27,14 +27,14 @@ from dsgd.study.equivalence.assumptions import WEIGHTED_LOSS, broken
 from dsgd.study.equivalence.comparison_figure import comparison_of
 from dsgd.study.equivalence.cost import Cost, cost_of, timings_of
 from dsgd.study.equivalence.curves import curves_of
-from dsgd.study.equivalence.figure import figure_of
+from dsgd.study.equivalence.figure import figure_of, scaling_of
 from dsgd.study.equivalence.final_models import ratio_change, with_final_models
-from dsgd.study.equivalence.findings import Arm, History, arm_of, power_of
-from dsgd.study.equivalence.found import COMPARISON, CURVES, FIGURE, Found
+from dsgd.study.equivalence.findings import CENTRALIZED_POWER, CENTRALIZED_REGULARISER, Arm, History, arm_of, power_of
+from dsgd.study.equivalence.found import COMPARISON, CURVES, FIGURE, SCALING, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
 from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
-from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, setting_of, table_of, with_main_table
+from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, has_batches, setting_of, table_of, with_main_table
 from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_divergence, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
 from dsgd.study.setting import setting_line
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
 
 REPORTS = ("report.html", "report.md", FIGURE, CURVES, COMPARISON)
 PDF, CURVES_PDF, COMPARISON_PDF, LATEX = "answer.pdf", "accuracy.pdf", "comparison.pdf", "answer.tex"
+SCALING_PDF = "scaling.pdf"
 
 Plans = Mapping[Key, Plan]  # by the swept settings
 
@@ -96,7 +97,8 @@ def equivalence(
         batches: Total batch sizes over all replicas, each a multiple of `n`. All train for the run's number of steps.
             The default is the run's total batch size.
         rate: The learning rate at each of the `batches`: "fixed", "scaled" by the ratio of the total batch size to the
-            run's, or "sqrt" for the square root of that ratio. A run with `lr_scaling` follows that rule instead.
+            run's, or "sqrt" for the square root of that ratio. A run with `lr_scaling` follows that rule instead. Zhu
+            et al.'s claim on batch size is about "scaled".
         points: The number of evaluations of gradients and sharpness during training.
         examples: The number of training examples in these evaluations.
         orders: Also measure the orders of the theorem's terms in the replicas' deviations. An evaluation then takes
@@ -201,7 +203,9 @@ class EquivalenceJob:
             say(*_of_others(placed), cost, *data_lines(placed.runs.values()))
         facts: dict[str, Any] = {"command": shlex.join(kept.command) or None, "finished": False}
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
-        trainer.mark(EQUIVALENCE, facts, outdated=(*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX))
+        trainer.mark(
+            EQUIVALENCE, facts, outdated=(*REPORTS, PDF, CURVES_PDF, COMPARISON_PDF, LATEX, SCALING, SCALING_PDF)
+        )
         trainer.train(placed, timings=timings)
         found = _found(plans, placed.folders, None if kept.temporary else folder)
         if not kept.temporary:
@@ -210,6 +214,8 @@ class EquivalenceJob:
             texts = (found.page(), found.markdown(), *map(standalone, (found.figure, found.curves, found.comparison)))
             for name, text in zip(REPORTS, texts, strict=True):
                 write_atomically(folder / name, text)
+            if found.scaling:
+                write_atomically(folder / SCALING, standalone(found.scaling))
             found.save_curves(folder / CURVES_PDF)
             found.save(folder / LATEX)
             facts |= {"finished": True, "runs": len(_own_folders(placed)), "versions": host.versions()}
@@ -382,7 +388,8 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
                     recorded[run_key] = folders[_label(key, total, run)], run
         power = {}
         if len(own) > 1:
-            power = {"power": power_of(histories), "compared_ratio_change": ratio_change(own[0], own[-1])}
+            power = {"power": power_of(own), "compared_ratio_change": ratio_change(own[0], own[-1])}
+            power[CENTRALIZED_POWER] = power_of(own, CENTRALIZED_REGULARISER)
         for arm in own:
             swept = key.extended("batch", arm.batch) if power else key
             arms[swept if key.settings else arm.batch] = with_main_table(replace(arm, values=arm.values | power))
@@ -413,10 +420,12 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         curves_of(every, sampled),
         comparison_of(every, folder and folder / COMPARISON_PDF),
         Results(trained, recorded) if folder else None,
+        scaling=scaling_of(every, folder and folder / SCALING_PDF) if has_batches(every) else None,
     )
 
 
 def _seeds(plan: Plan) -> str:
-    seeds = f"{plan.seeds} seeds from {plan.run.seed}" if plan.seeds > 1 else f"Seed {plan.run.seed}"
+    first, last = plan.run.seed, plan.run.seed + plan.seeds - 1
+    seeds = f"Seeds: {first} to {last}" if plan.seeds > 1 else f"Seed: {first}"
     tested = len(plan.first.task.data.load().test)
-    return f"{seeds}, measured on up to {plan.examples} training examples, and tested on {tested:,}."
+    return f"{seeds}. Sharpness is measured on up to {plan.examples} training examples. Test examples: {tested:,}."

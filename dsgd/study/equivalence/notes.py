@@ -10,9 +10,11 @@ from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
 from dsgd.reports.far_seeds import far_seed
+from dsgd.study.equivalence.clauses import listed, named_seeds
 from dsgd.study.equivalence.comparison import (
     FAILURES,
     diverged_seeds,
+    failed_seeds,
     failures,
     has_accuracy,
     is_heterogeneous,
@@ -25,20 +27,18 @@ from dsgd.study.equivalence.findings import (
     DIVISORS,
     DSGD,
     NOTHING,
-    SOME,
     Arm,
     History,
     Row,
     change_of,
-    path_of,
     seed_values,
+    value_of,
 )
 from dsgd.study.equivalence.plan import BASELINE, Plan
-from dsgd.study.equivalence.rivals import ORDERS, centralized_run
-from dsgd.study.equivalence.tables import has_separate_twin
+from dsgd.study.equivalence.rivals import ORDERS, centralized_run, twin_is_plain_sgd
+from dsgd.study.equivalence.tables import has_separate_twin, other_rivals
 from dsgd.study.equivalence.upgrade import release_notes
 from dsgd.training.constraints.baseline import why_no_baseline
-from dsgd.training.run import FULL
 from dsgd.training.settings.optimizer_state import RESET
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.run_fields import stopping_rule
@@ -63,8 +63,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     if len(plan.batches) > 1 and (scaling := later_setting(run, "lr_scaling")):
         yield f"The learning rate follows the batch size by the run's lr_scaling ({scaling.name})."
     for arm in arms:
-        at = f" at total batch size {arm.batch}" if len(arms) > 1 else ""
-        yield from _of_arm(plan, arm, at)
+        yield from _of_arm(plan, arm, _at([arm], len(arms) > 1))
     yield from _of_scale(arms, rows)
 
     measured = [arm for arm in arms if arm.conclusion not in ("diverged", NOTHING)]
@@ -77,6 +76,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     yield from _of_settings(plan)
     yield from _of_lanczos(plan, histories)
     if len(arms) > 1:
+        yield from _of_regularisers(plan, arms[0], rows)
         yield from _of_run_length(plan)
 
 
@@ -100,15 +100,18 @@ def _of_regime(plan: Plan, measured: Sequence[Arm], rows: Sequence[Row]) -> Iter
             yield "The SAM baseline assumes IID data. On non-IID shards, its sharpness ratio is unreliable."
         elif plan.run.n <= POINTS:
             yield f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
-    if plan.run.batch_size != FULL and any(map(_explains_little_distance, measured)):
-        yield "No twin can follow D-SGD's mini-batch noise, so distances say less than the sharpness."
-    if any(map(_is_below_edge, measured)):
-        yield "Far below its stability threshold, D-SGD has little effect on the sharpness. Try a larger learning rate."
+    if below := [arm for arm in measured if _is_below_edge(arm)]:
+        yield (
+            f"D-SGD stays far below its stability threshold{_at(below, len(plan.runs) > 1)}, and there hardly changes "
+            "the sharpness. Try a larger learning rate."
+        )
 
 
-def _explains_little_distance(arm: Arm) -> bool:
-    fraction = path_of(arm.values).estimate
-    return fraction is None or fraction < SOME
+def _at(some: Sequence[Arm], has_others: bool) -> str:
+    """Name the total batch sizes of some arms of one setting, after a space, unless it has only one."""
+    if not has_others:
+        return ""
+    return f" at total batch size{'s' * (len(some) > 1)} {listed([str(arm.batch) for arm in some])}"
 
 
 def _of_sharpness(rows: Sequence[Row]) -> Iterator[str]:
@@ -172,6 +175,25 @@ def _of_lanczos(plan: Plan, histories: Sequence[History]) -> Iterator[str]:
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
 
 
+def _of_regularisers(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:
+    """Say which seeds the exponent lacks, and why centralized SGD's regulariser is missing or only approximate."""
+    if 0 < (count := value_of(arm, "power").n) < plan.seeds:
+        yield f"D-SGD's exponent has only the {count} of {plan.seeds} seeds with a positive regulariser at every size."
+    reasons = [row["gradient_variance_missing"] for row in rows if "gradient_variance_missing" in row]
+    subject = "Centralized SGD's regulariser"
+    if not twin_is_plain_sgd(plan.run):
+        yield (
+            f"{subject} is withheld. Its formula needs dsgd's sgd without momentum, unmodified steps and gradients, "
+            "and one label per example. Zhu et al.'s claim is about plain SGD too."
+        )
+    elif not plan.gradient_variance:
+        yield f"{subject} is missing, because an earlier release began this folder. Use a new folder to measure it."
+    elif reasons:
+        yield f"{subject} is missing, because the model gives no gradient of a single example ({reasons[0]})."
+    elif any(row.get("explained_own_shards") for row in rows):
+        yield f"{subject} assumes IID sampling. Drawing equally from non-IID shards makes the true one smaller."
+
+
 def _of_run_length(plan: Plan) -> Iterator[str]:
     """Say that several batch sizes train for equal steps, and so for unequal epochs."""
     run = plan.run
@@ -208,11 +230,12 @@ def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:
 def _of_comparison(arm: Arm, at: str) -> Iterator[str]:
     """Yield the findings for which the answer's sentences may have no room."""
     for rival, factor in arm.rivals.items():
-        if seeds := diverged_seeds(arm, rival):
-            yield (
-                f"Centralized training with {factor:g} times the learning rate diverged{at} in {len(seeds)} of "
-                f"{arm.seeds} seeds. The other models keep these seeds."
-            )
+        subject = f"Centralized training with {factor:g} times the learning rate"
+        if diverged := diverged_seeds(arm, rival):
+            yield f"{subject} diverged{at} in {named_seeds(diverged)}. The other models keep these seeds."
+        failed = [seed for seed in failed_seeds(arm, rival) if seed not in diverged]
+        if failed and rival != reference_of(arm):
+            yield f"{subject} failed to train{at} in {named_seeds(failed)}. That counts in its mean, and favours D-SGD."
     by_loss = outcome_against(arm, reference_of(arm), "loss")
     if by_loss in ("better", "worse") and same_rate_outcome(arm) not in (by_loss, *FAILURES):
         yield f"Unlike its test accuracy, D-SGD's test loss{at} is clearly {by_loss} than {arm.compared_with}'s."
@@ -236,23 +259,24 @@ def _of_failures(arm: Arm, at: str) -> Iterator[str]:
         if seeds := [seed for seed, found in failed.items() if found == failure]:
             who = who_failed(failure, arm)
             yield (
-                f"{who[0].upper()}{who[1:]} failed to train{at} in {len(seeds)} of {arm.seeds} seeds, first in seed "
-                f"{seeds[0]}: the loss rose or hardly fell. Try another learning rate, a warm-up or more steps."
+                f"{who[0].upper()}{who[1:]} failed to train{at} in {named_seeds(seeds)}: the loss rose or hardly fell. "
+                "Try another learning rate, a warm-up or more steps."
             )
 
 
 def _of_far_seeds(arm: Arm, at: str) -> Iterator[str]:
     """Point out a seed whose final accuracy, or else loss, is far from the others. It may decide a mean alone."""
     name, form = ("accuracy", ".1%") if has_accuracy(arm) else ("loss", ".3g")
-    for label, model in (("D-SGD", DSGD), (arm.compared_with, reference_of(arm)), ("the SAM twin", arm.twins[1])):
+    models = {"D-SGD": DSGD, arm.compared_with: reference_of(arm), "the SAM twin": arm.twins[1], **other_rivals([arm])}
+    by_seed: dict[object, list[str]] = {}
+    for label, model in models.items():
         far = far_seed(f"test_{name}_mean_model", [*arm.by_seed], seed_values(arm, f"test_{name}_{model}"))
-        if far is None:
+        if far is None or (model in arm.rivals and far.seed in failed_seeds(arm, model)):  # that has its own note
             continue
         own, least, most = (format(value, form).replace("%", " %") for value in (far.value, far.least, far.most))
-        yield (
-            f"Seed {far.seed} is far from the others{at}: {label} ends with a test {name} of {own}, "
-            f"against {least} to {most}."
-        )
+        by_seed.setdefault(far.seed, []).append(f"{own} for {label} (others {least} to {most})")
+    for seed, values in by_seed.items():
+        yield f"Seed {seed} is far from the others{at}: its test {name} is {listed(values)}."
 
 
 def _is_below_edge(arm: Arm) -> bool:

@@ -14,9 +14,11 @@ from typing import NamedTuple
 from dsgd.reports.pages import Table
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.statistics import Interval, log_slope
-from dsgd.study.equivalence.comparison import SHARE, TWIN_RATIO, diverged_seeds, has_accuracy, same_rate_outcome
+from dsgd.study.equivalence.comparison import RATIO, SHARE, TWIN_RATIO, diverged_seeds, has_accuracy, same_rate_outcome
 from dsgd.study.equivalence.final_models import RESCALED, reference_of
 from dsgd.study.equivalence.findings import (
+    CENTRALIZED_POWER,
+    CENTRALIZED_REGULARISER,
     DIVISORS,
     DSGD,
     FAIR_TWIN,
@@ -39,13 +41,14 @@ ACCURACY_CAPTION = (
 )
 BRACKETS = "Brackets are 95 % confidence intervals over seeds."
 BOTH_ERRORS = "Brackets and ± are 95 % confidence intervals over seeds, for test differences also over test examples."
+FIXED_SAMPLE = "Those of sharpness and regularisers leave out the sampling of training examples."
 CAPTION = (
     "The gradient difference G_D − g is D-SGD's mean gradient minus the gradient at the averaged model. Twins are "
     "single models trained on the replicas' mini-batches. The fair twin, the theorem's control, is D-SGD with exact "
     "averaging, which for plain SGD is centralized training. The SAM twin also perturbs its weights with the replicas' "
     "covariance; the SAM baseline knows only the spectrum of the graph. Sharpness is the largest Hessian eigenvalue, "
     "at the end of training{scale}. {when}, that of the training loss is compared with the stability "
-    "threshold."
+    "threshold. No twin can follow D-SGD's mini-batch noise, so distances between models say less than the sharpness."
 )
 MODELS = {BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
 THE_FAIR_TWIN = "the fair twin"
@@ -61,6 +64,10 @@ EXPONENT = "exponent of SAM's regulariser"
 EXPONENT_CAPTION = (
     "The regulariser is the mean rise of the loss under SAM's perturbations, and the exponent is that of the batch "
     "size. Linear theory holds only far below the stability threshold."
+)
+BATCH_CAPTION = (
+    "D-SGD's regulariser is the loss that the replicas' spread adds, as in SAM. Centralized SGD's is lr / (4 B) times "
+    "the gradient variance, which holds for small lr and a total batch size B far below the number of examples."
 )
 THEORY = "linear theory's exponent, far below the threshold"
 
@@ -154,7 +161,7 @@ def scale_of(arms: Sequence[Arm]) -> str:
 
 def brackets_of(arms: Sequence[Arm]) -> str:
     """Say what the confidence intervals cover."""
-    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
+    return f"{BOTH_ERRORS if arms[0].test_examples else BRACKETS} {FIXED_SAMPLE}"
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:
@@ -173,13 +180,22 @@ def name_of(arm: Arm) -> str:
     return f"{setting_of(arm)} {batch}".strip()
 
 
+def batches_of(arm: Arm, arms: Sequence[Arm]) -> list[Arm]:
+    """Return the arms with this arm's setting, by ascending batch size."""
+    return [other for other in arms if other.settings == arm.settings]
+
+
+def rate_exponent(arm: Arm, arms: Sequence[Arm]) -> float:
+    """Return the exponent of the learning rate in the batch size, at an arm's setting: 1 for linear scaling."""
+    series = batches_of(arm, arms)
+    if len(series) < 2 or not all(other.lr for other in series):
+        return 0.0
+    return round(log_slope([float(other.batch) for other in series], [other.lr or 0.0 for other in series]), 6)
+
+
 def linear_theory(arm: Arm, arms: Sequence[Arm]) -> float:
     """Return the exponent of lr² / batch size, over the batch sizes of an arm's setting."""
-    own = [one for one in arms if one.settings == arm.settings]
-    if len(own) < 2 or not all(one.lr for one in own):
-        return -1.0
-    slope = log_slope([float(one.batch) for one in own], [one.lr or 0.0 for one in own])
-    return round(2 * slope - 1, 6) or 0.0
+    return 2 * rate_exponent(arm, arms) - 1
 
 
 class Quantity(NamedTuple):
@@ -256,6 +272,8 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     if any(value_of(arm, "power").n for arm in arms):
         theory = [Interval(linear_theory(arm, arms), None, None, arm.seeds) for arm in arms]
         add(THEORY, theory, hundredths)
+    add("centralized SGD's regulariser, mean over the training", CENTRALIZED_REGULARISER, digits)
+    add("scaling exponent of centralized SGD's regulariser", CENTRALIZED_POWER, hundredths)
     add(f"learning rate times training sharpness, {when}", "lr_training_sharpness", digits)
     add("its stability threshold", "lr_threshold", digits)
     add(f"training sharpness / stability threshold, {when}", "threshold_ratio", hundredths, True)
@@ -328,8 +346,24 @@ def overviews_of(arms: Sequence[Arm]) -> list[PaperTable]:
     one_per_setting = [*{setting_of(arm): arm for arm in arms}.values()]
     if exponents := _column(one_per_setting, (EXPONENT, "measured"), "power", hundredths):
         exponents[EXPONENT, "linear theory"] = [[f"{linear_theory(arm, arms):g}"] for arm in one_per_setting]
+        exponents |= _column(one_per_setting, ("centralized SGD's", "measured"), CENTRALIZED_POWER, hundredths)
         tables.append(_by_arm(_setting_columns(one_per_setting) | exponents, f"{EXPONENT_CAPTION} {BRACKETS}"))
     return tables
+
+
+def batch_table(arms: Sequence[Arm]) -> PaperTable:
+    """Return the short table below the answer, with one line for each setting and batch size."""
+    columns = _setting_columns(arms)
+    columns["total", "batch"] = [[str(arm.batch)] for arm in arms]
+    columns["learning", "rate"] = [[f"{arm.lr:.3g}"] for arm in arms]
+    columns |= _column(arms, ("regulariser", "D-SGD"), "regulariser", digits)
+    columns |= _column(arms, ("regulariser", "centralized"), CENTRALIZED_REGULARISER, digits)
+    columns |= _column(arms, ("D-SGD's sharpness", f"over {reference_label(arms)}"), RATIO, hundredths)
+    columns |= _column(arms, ("explained by", "the SAM twin"), [*map(_share_name, arms)], percent)
+    columns["D-SGD's", "test result"] = [[_test_result(arm)] for arm in arms]
+    for head, cells in columns.items():
+        columns[head] = [lines[:1] if head[0] == "regulariser" else [" ".join(lines)] for lines in cells]
+    return _by_arm(columns, BATCH_CAPTION)
 
 
 def _setting_columns(arms: Sequence[Arm]) -> Columns:

@@ -1,0 +1,194 @@
+"""The answer to the paper's claim on batch size: both regularisers, the protocol, the flattening and their figure."""
+
+import json
+import re
+from dataclasses import replace
+from html import unescape
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+import dsgd
+from dsgd.errors import KnobError
+from dsgd.metrics import GradientNoise
+from dsgd.study.equivalence.answer import answer_of, sentences_of
+from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure
+from dsgd.study.equivalence.findings import power_of
+from dsgd.study.equivalence.notes import notes_of
+from dsgd.study.equivalence.plan import Plan
+from tests.helpers.planted_arms import arm, history
+
+QUICK = {"seeds": 1, "points": 2, "examples": 16, "progress": False, "lr_factors": [], "baseline": False}
+FIXED, SCALED, SQRT = (0.1, 0.1), (0.1, 0.4), (0.1, 0.2)
+
+
+def series(rates, regularisers, sharp=(0.5, 0.5), noise=0.01, settings=None, **planted):
+    """Arms at batch sizes 16, 64 and so on, whose fair twins have the gradient variance 1."""
+    arms = []
+    for k, (lr, regulariser, ratio) in enumerate(zip(rates, regularisers, sharp, strict=True)):
+        histories = []
+        for seed in range(5):
+            own = regulariser * np.exp(k * noise * (seed - 2))
+            rows = history(seed, regulariser=own, sharp=ratio, twin=ratio, **planted)
+            histories.append([row | {"lr": lr, "centralized_gradient_variance": 1.0} for row in rows])
+        arms.append(replace(arm(histories, batch=16 * 4**k, test_examples=360), lr=lr, settings=settings or {}))
+    powers = {"power": power_of(arms), "power_centralized": power_of(arms, "regulariser_centralized")}
+    return [replace(one, values=one.values | powers) for one in arms]
+
+
+@pytest.mark.parametrize(
+    ("rates", "regularisers", "planted", "trend", "verdict"),
+    [
+        (
+            FIXED,
+            (4, 1),
+            {},
+            r"fixed at 0.1\), D-SGD's regulariser shrinks \(exponent -1.00 .*s \(-1.00",
+            "does not test",
+        ),
+        (FIXED, (1, 4), {}, "D-SGD's regulariser grows", "does not test"),
+        (SQRT, (1, 1), {}, r"16 \(learning rate 0.1\) to 64 \(rate 0.2\), .* shrinks \(-0.50", "does not test"),
+        (SCALED, (1, 4), {}, r"regulariser grows \(exponent 1.00 \[0.99, 1.01\]\), and centralized", "confirms"),
+        (SCALED, (1, 1), {}, "regulariser does not shrink", "confirms"),
+        (SCALED, (2, 1), {}, r"regulariser shrinks \(exponent -0.50", "contradicts"),
+        (SCALED, (1, 1), {"noise": 0.5}, "regulariser may rise or fall", "does not decide"),
+        (SCALED, (1, 4), {"trained": (2.3, 2.3)}, "regulariser grows", "does not decide"),
+        ((*SCALED, 1.6), (1, 16, 8), {"sharp": [0.5] * 3}, "shrinks only between some sizes", "partly contradicts"),
+    ],
+)
+def test_only_linear_scaling_confirms_or_contradicts_the_claim(rates, regularisers, planted, trend, verdict):
+    regulariser, claim, flattening, *_ = sentences_of(answer_of(series(rates, regularisers, **planted)))
+    assert re.search(trend, regulariser), regulariser
+    assert claim.startswith(f"This {verdict} Zhu et al.'s claim")
+    assert ("--rate scaled" in claim) == (verdict == "does not test")
+    assert ("may come from the learning rate" in flattening) == (rates != FIXED)
+
+
+@pytest.mark.parametrize(
+    ("sharp", "said"),
+    [
+        ((1.0, 0.5), "grows (from 1.00"),
+        ((0.4, 0.6), "weakens (from 0.40"),
+        ((0.96, 1.0), "is negligible throughout"),
+        ((0.5, 0.5), "has no clear trend"),
+        ((2.0, 1.5), "is absent (from 2.00"),
+        ((0.5, 0.0), "is unknown."),
+    ],
+)
+def test_the_flattening_has_a_subject_and_a_direction(sharp, said):
+    assert f"D-SGD's flattening {said}" in answer_of(series(FIXED, (4, 1), sharp))
+
+
+def test_each_setting_of_a_sweep_has_its_own_outcome():
+    arms = [*series(SCALED, (1, 4), settings={"n": 4}), *series(SCALED, (2, 1), settings={"n": 8})]
+    regulariser, claim, *_ = sentences_of(answer_of(arms))
+    assert "D-SGD's regulariser grows for n=4 and shrinks for n=8" in regulariser
+    assert claim.endswith("this confirms it for n=4 and contradicts it for n=8.")
+
+
+@pytest.mark.slow
+def test_the_figure_has_both_regularisers_and_the_flattening_on_logarithmic_axes():
+    drawing = draw_figure(series(SCALED, (1, 4), sharp=(1.0, 0.5)), panels=SCALING_PANELS)
+    regularisers, flattening = (axes for axes in drawing.axes if axes.lines)
+    assert {scale for axes in (regularisers, flattening) for scale in (axes.get_xscale(), axes.get_yscale())} == {"log"}
+    own, centralized, _ = (line.get_ydata() for line in regularisers.lines)
+    assert (own, centralized) == (pytest.approx([0.1, 0.4], rel=0.01), pytest.approx([0.1 / 64, 0.4 / 256]))
+    assert (flattening.lines[0].get_ydata(), flattening.yaxis_inverted()) == (pytest.approx([1.0, 0.5]), True)
+    assert [label.get_text() for label in flattening.get_xticklabels()] == ["16\nlr 0.1", "64\nlr 0.4"]
+
+
+def net(shape, classes):
+    return nn.Sequential(nn.Conv2d(1, 2, 3), nn.Tanh(), nn.Flatten(), nn.Linear(72, classes))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
+    run = small(model=net, lr=0.2, steps=4)
+    found = dsgd.equivalence(run, batches=[16, 32], rate="scaled", **QUICK, out=tmp_path)
+    train, expected = run.task.data.load().train, []
+    x, y = torch.from_numpy(train.x[:16]).double(), torch.from_numpy(train.y[:16])
+    for total, lr in ((16, 0.2), (32, 0.4)):
+        variances = []
+        for steps in (2, 4):
+            settings = {"algorithm": "centralized", "batch_size": total // 4, "lr": lr, "steps": steps}
+            module = dsgd.train(run, **settings).model()
+            losses = nn.functional.cross_entropy(module(x), y, reduction="none")
+            gradients = [torch.autograd.grad(loss, [*module.parameters()], retain_graph=True) for loss in losses]
+            rows = torch.stack([torch.cat([part.flatten() for part in parts]) for parts in gradients])
+            variances.append(float(rows.var(dim=0, unbiased=False).sum()))
+        expected.append(lr / (4 * total) * np.mean(variances))
+    values = [one.values for one in found.arms.values()]
+    assert [own["regulariser_centralized"].estimate for own in values] == pytest.approx(expected)
+    assert values[0]["power_centralized"].estimate == pytest.approx(np.log2(expected[1] / expected[0]))
+
+    page = unescape(Path(tmp_path, "report.html").read_text("utf-8"))
+    order = [
+        "regulariser decrease as",
+        "D-SGD's flattening",
+        "By batch size",
+        "Regularisers and",
+        "of the final models",
+    ]
+    assert [page.index(text) for text in order] == sorted(page.index(text) for text in order)
+    assert re.search(r"\((\w+\.svg)\)", Path(tmp_path, "report.md").read_text("utf-8"))[1] == "scaling.svg"
+    assert {path.name for path in tmp_path.glob("scaling.*")} == {"scaling.svg", "scaling.pdf"}
+    stored = json.loads(Path(tmp_path, "equivalence.json").read_text("utf-8"))
+    assert re.search(r"\n16 +0.2 .*\n32 +0.4 ", stored["batch_table"])
+    assert (stored["batch_table"] in str(found), str(found).count("The SAM twin is one model")) == (True, 1)
+
+    alone = dsgd.equivalence(run, **QUICK, out=tmp_path)
+    assert not [*tmp_path.glob("scaling.*")]
+    with pytest.raises(KnobError, match=r"^batches: "):
+        alone.plot_scaling()
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_measured"),
+    [
+        ({"optimizer": {"name": "sgd", "weight_decay": 0.01}, "algorithm": "adapt_then_combine"}, True),
+        ({"optimizer": {"name": "sgd", "momentum": 0.9}}, False),
+        ({"optimizer": "adamw"}, False),
+        ({"clip_norm": 1.0}, False),
+        ({"gradient": "sam"}, False),
+        ({"gradient_noise": 0.1}, False),
+    ],
+)
+def test_centralized_sgds_regulariser_is_withheld_for_other_steps(small, settings, is_measured):
+    plan = Plan(small(**settings), batches=(16, 64), gradient_variance=True)
+    assert any(isinstance(metric, GradientNoise) for metric in plan.first.metrics) == is_measured
+    notes = notes_of(plan, series(FIXED, (4, 1)), [])
+    assert any("regulariser is withheld" in note for note in notes) != is_measured
+
+
+class Squeezing(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.layer = nn.Linear(64, 10)
+
+    def forward(self, x):
+        return self.layer(x.squeeze().flatten(1).tanh()).tanh()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_module_that_fails_on_single_examples_keeps_its_answer(small):
+    found = dsgd.equivalence(small(model=Squeezing, steps=2), batches=[16, 32], **QUICK)
+    assert (found.power.n, found.arms[16].values["power_centralized"].n) == (1, 0)
+    assert any("no gradient of a single example" in note for note in found.notes)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_a_folder_without_gradient_variances_is_not_trained_again(small, tmp_path, monkeypatch):
+    asked = QUICK | {"batches": [16, 32], "out": tmp_path}
+    with monkeypatch.context() as release:
+        release.setattr("dsgd.study.equivalence.plan.twin_is_plain_sgd", lambda run: False)
+        before = dsgd.equivalence(small(steps=2), **asked)
+    folders = sorted(tmp_path.glob("runs/*"))
+    found = dsgd.equivalence(small(steps=2), **asked)
+    assert (sorted(tmp_path.glob("runs/*")), found.power) == (folders, before.power)
+    assert any("an earlier release began this folder" in note for note in found.notes)

@@ -98,6 +98,7 @@ def shortened(line):
     line = re.sub(r"(?<=\.)warmup=\d+", "warmup=2", line)
     line = line.replace("warmup_epochs=1 epochs=4", "warmup_epochs=0.2 epochs=0.4")
     line = line.replace("--batches 64,256", "--batches 16 n=4")
+    line = line.replace("--batches 128,1024", "--batches 16,32 n=4")
     line = line.replace("n=64 topology=torus", "n=9 topology=torus")
     line = line.replace("epsilon=2,8", "epsilon=2")
     line = line.replace("ring,exponential n=8,16", "ring,exponential n=8")

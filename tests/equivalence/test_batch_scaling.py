@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 from dataclasses import replace
 from html import unescape
 from pathlib import Path
@@ -19,6 +20,7 @@ from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure
 from dsgd.study.equivalence.findings import power_of
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
+from tests.helpers import readme
 from tests.helpers.planted_arms import arm, history
 
 QUICK = {"seeds": 1, "points": 2, "examples": 16, "progress": False, "lr_factors": [], "baseline": False}
@@ -192,3 +194,14 @@ def test_a_folder_without_gradient_variances_is_not_trained_again(small, tmp_pat
     found = dsgd.equivalence(small(steps=2), **asked)
     assert (sorted(tmp_path.glob("runs/*")), found.power) == (folders, before.power)
     assert any("an earlier release began this folder" in note for note in found.notes)
+
+
+@pytest.mark.thorough
+@pytest.mark.usefixtures("undrawn")
+def test_readme_and_the_guide_show_what_their_command_prints(dsgd_command):
+    (command,) = re.findall(r"^dsgd (.*--batches.*)", readme.README, re.MULTILINE)
+    guide = (readme.ROOT / "docs" / "guides" / "equivalence.md").read_text("utf-8").replace("\\\n  ", "")
+    shown = re.search(r"```text\n(From batch.*?)```", guide, re.DOTALL)[1]
+    exponents = re.findall(r"\S+ \[\S+ \S+\]", readme.README.partition(command)[2].partition("##")[0])
+    assert (command in guide, [exponent in shown for exponent in exponents]) == (True, [True, True])
+    assert readme.missing_lines(shown, dsgd_command(*shlex.split(command))[1]) == []

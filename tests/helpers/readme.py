@@ -60,6 +60,7 @@ def shortened(command):
         return re.sub(r" backend\S+", "", command)
     command = re.sub(r"seed=\S+", "seed=0,1", command)
     if command.startswith("dsgd equivalence"):
+        command = command.replace("--batches 128,1024", "--batches 36,72")
         return re.sub(r"steps=\d+", "steps=4 --seeds 2 --points 1 --examples 16", command)
     return re.sub(r"steps=\d+", "steps=60", command)
 

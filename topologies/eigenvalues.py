@@ -46,17 +46,11 @@ def second_largest_modulus(W: csr_array) -> float | None:
     return 1.0 if abs(slem - 1) < BIPARTITE else slem
 
 
-def smallest_eigenvalue(W: csr_array) -> float | None:
-    """Return the smallest eigenvalue of a symmetric W; None if it is not found. Values below 1e-12 in size are 0.
-
-    Above DENSE nodes Lanczos runs on I - W, which needs no LU but may not converge on a path of thousands of nodes.
-    """
-    n = W.shape[0]
-    try:
-        smallest = np.linalg.eigvalsh(W.toarray())[0] if n <= DENSE else 1 - _dominant(lambda x: x - W @ x, n, 1e-10)
-    except _NotFoundError:
-        return None
-    return 0.0 if abs(smallest) < ROUNDING else float(smallest)
+def smallest_eigenvalue(W: csr_array) -> float:
+    """Return the smallest eigenvalue of a symmetric W."""
+    if W.shape[0] <= DENSE:
+        return float(np.linalg.eigvalsh(W.toarray()).min())
+    return most_negative_eigenvalue(W)
 
 
 def dense_eigenvalues(W: np.ndarray) -> np.ndarray:

@@ -227,7 +227,8 @@ def _smallest(W: AnyMatrix) -> float | None:
         return 0.0 if W.n > 1 else 1.0
     if W.shape[0] > MOST_NODES or not is_symmetric(as_csr(W)):
         return None
-    return smallest_eigenvalue(as_csr(W))
+    smallest = smallest_eigenvalue(as_csr(W))
+    return 0.0 if abs(smallest) < ROUNDING else smallest
 
 
 def _finite(W: AnyMatrix, order: Order) -> float | None:

@@ -15,7 +15,7 @@ import numpy as np
 from dsgd.errors import KnobError, bad_value
 from dsgd.gossip.strategies import Gossip, Once, Partial, Repeated, is_planned
 from topologies import Explicit, Mean, MixingMatrix, sums_of
-from topologies.eigenvalues import DENSE, is_symmetric, most_negative_eigenvalue
+from topologies.eigenvalues import is_symmetric, smallest_eigenvalue
 from topologies.schedules import Schedule, gossips, mixing
 from topologies.sums import has_row_weights
 
@@ -214,7 +214,7 @@ def _check_once(run: Settings, name: str) -> None:
 def lowest_eigenvalue(run: Settings) -> float:
     """Return the lowest eigenvalue of a whole gossip step, for a symmetric W and constant gossip."""
     W, plan = mixing(run.topology)(0).sparse(), run.gossip.plan(run.when(0))
-    lowest = float(np.linalg.eigvalsh(W.toarray()).min()) if W.shape[0] <= DENSE else most_negative_eigenvalue(W)
+    lowest = smallest_eigenvalue(W)
     # A gossip step mixes by (1 - share) I + share W^rounds, and an even power has no negative eigenvalue.
     lowest = 0.0 if plan.rounds % 2 == 0 else lowest**plan.rounds
     return 1 - plan.share + plan.share * lowest

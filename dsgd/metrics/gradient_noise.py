@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bdb import BdbQuit
 from dataclasses import dataclass, field
 from typing import ClassVar
 
@@ -24,8 +23,8 @@ class GradientNoise:
 
     - `examples`: the number of training examples, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
-    - `twin`: measure only this twin, in float32 if the run is. If the module fails on single examples, the column
-      `gradient_variance_missing` then has the reason, and the run goes on.
+    - `twin`: measure only this twin, in float32 if the run is. If the module gives no gradient of a single example,
+      the column `gradient_variance_missing` then has the reason, and the run goes on.
     """
 
     by_workers: ClassVar[bool] = True
@@ -51,9 +50,11 @@ class GradientNoise:
             raise bad_value("twin", self.twin, f"one of the run's twins, {[*snapshot.twins]}")
         loss = probe_losses(snapshot, self.examples, float64=not computes_in_float32(snapshot))[self.twin]
         try:
+            if not loss.is_separable():
+                return {"gradient_variance_missing": "an example's loss depends on the others in its batch"}
             return _columns(self.twin, loss)
         except Exception as error:  # a user's module may raise anything for a single example
-            if isinstance(error, BdbQuit) or is_fatal(error):
+            if is_fatal(error):
                 raise
             return {"gradient_variance_missing": str(error).partition("\n")[0]}
 

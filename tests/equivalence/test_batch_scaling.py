@@ -62,11 +62,46 @@ def series(rates, regularisers, sharp=(0.5, 0.5), noise=0.01, settings=None, **p
     ],
 )
 def test_only_linear_scaling_confirms_or_contradicts_the_claim(rates, regularisers, planted, trend, verdict):
-    regulariser, claim, flattening, *_ = sentences_of(answer_of(series(rates, regularisers, **planted)))
+    answer = answer_of(series(rates, regularisers, **planted))
+    regulariser = sentences_of(answer)[0]
+    (claim,) = (sentence for sentence in sentences_of(answer) if "Zhu" in sentence)
     assert re.search(trend, regulariser), regulariser
     assert claim.startswith(f"This {verdict} Zhu et al.'s claim")
     assert ("--rate scaled" in claim) == (verdict == "does not test")
-    assert ("may come from the learning rate" in flattening) == (rates != FIXED)
+    assert ("may come from the learning rate" in answer) == (rates != FIXED)
+
+
+def test_other_steps_than_plain_sgds_do_not_test_the_claim():
+    arms = [replace(one, is_plain_sgd=False) for one in series(SCALED, (1, 4))]
+    assert re.search("This does not test Zhu .* about plain SGD", answer_of(arms))
+
+
+def test_a_contradiction_says_if_the_larger_batch_has_converged_further():
+    smaller, _ = series(SCALED, (2, 1))
+    _, larger = series(SCALED, (2, 1), trained=(0.05, 0.3))
+    assert re.search("this contradicts .* but larger batches also converged further", answer_of([smaller, larger]))
+
+
+def test_a_distance_that_has_overflowed_is_left_out():
+    histories = [history(seed) for seed in range(3)]
+    histories[0][-1]["rotated_distance"] = None
+    assert arm(histories).values["path_share"].n == 2
+
+
+@pytest.mark.parametrize(
+    ("largest", "columns", "seeds", "said"),
+    [
+        (32, {}, 5, "(N - B) / (N - 1) of drawing without replacement, which is 0.51 at total batch size 32"),
+        (4, {"explained_own_shards": 1.0}, 5, "assume IID data"),
+        (4, {}, 6, "only the 5 of 6 seeds"),
+    ],
+)
+def test_a_limit_of_the_exponents_gets_a_note(small, largest, columns, seeds, said):
+    smaller, larger = series(FIXED, (4, 1))
+    plan = Plan(small(task={"name": "digits", "train_size": 64}), seeds, (4, 32), gradient_variance=True)
+    rows = [row | columns for row in history(0)]
+    notes = " ".join(notes_of(plan, [smaller, replace(larger, batch=largest)], [rows]))
+    assert (said in notes, "without replacement" in notes) == (True, largest == 32)
 
 
 @pytest.mark.parametrize(
@@ -86,8 +121,9 @@ def test_the_flattening_has_a_subject_and_a_direction(sharp, said):
 
 def test_each_setting_of_a_sweep_has_its_own_outcome():
     arms = [*series(SCALED, (1, 4), settings={"n": 4}), *series(SCALED, (2, 1), settings={"n": 8})]
-    regulariser, claim, *_ = sentences_of(answer_of(arms))
-    assert "D-SGD's regulariser grows for n=4 and shrinks for n=8" in regulariser
+    regulariser, centralized, claim, *_ = sentences_of(answer_of(arms))
+    assert re.search(r"regulariser grows for n=4 \(exponent 1.00 .* shrinks for n=8 \(exponent -0.50", regulariser)
+    assert centralized.startswith("Centralized SGD's regulariser")
     assert claim.endswith("this confirms it for n=4 and contradicts it for n=8.")
 
 
@@ -100,6 +136,12 @@ def test_the_figure_has_both_regularisers_and_the_flattening_on_logarithmic_axes
     assert (own, centralized) == (pytest.approx([0.1, 0.4], rel=0.01), pytest.approx([0.1 / 64, 0.4 / 256]))
     assert (flattening.lines[0].get_ydata(), flattening.yaxis_inverted()) == (pytest.approx([1.0, 0.5]), True)
     assert [label.get_text() for label in flattening.get_xticklabels()] == ["16\nlr 0.1", "64\nlr 0.4"]
+
+
+@pytest.mark.slow
+def test_the_sharpness_of_several_arms_has_a_logarithmic_axis():
+    drawing = draw_figure(series(SCALED, (1, 4)))
+    assert [axes.get_yscale() for axes in drawing.axes if "eigenvalue" in axes.get_ylabel()] == ["log"]
 
 
 def net(shape, classes):
@@ -162,8 +204,16 @@ def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
 def test_centralized_sgds_regulariser_is_withheld_for_other_steps(small, settings, is_measured):
     plan = Plan(small(**settings), batches=(16, 64), gradient_variance=True)
     assert any(isinstance(metric, GradientNoise) for metric in plan.first.metrics) == is_measured
-    notes = notes_of(plan, series(FIXED, (4, 1)), [])
-    assert any("regulariser is withheld" in note for note in notes) != is_measured
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_with_momentum_the_answer_has_only_dsgds_regulariser(small):
+    run = small(optimizer={"name": "sgd", "momentum": 0.9}, steps=2)
+    found = dsgd.equivalence(run, batches=[16, 32], rate="scaled", **QUICK)
+    assert "centralized" not in sentences_of(found.answer)[0]
+    assert "about plain SGD" in found.answer
+    assert any("regulariser is withheld" in note for note in found.notes)
 
 
 class Squeezing(nn.Module):
@@ -175,10 +225,17 @@ class Squeezing(nn.Module):
         return self.layer(x.squeeze().flatten(1).tanh()).tanh()
 
 
+class Standardizing(Squeezing):
+    def forward(self, x):
+        hidden = self.layer(x.flatten(1))
+        return (hidden - hidden.mean(dim=0)) / (hidden.var(dim=0, unbiased=False) + 1e-5).sqrt()
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-def test_a_module_that_fails_on_single_examples_keeps_its_answer(small):
-    found = dsgd.equivalence(small(model=Squeezing, steps=2), batches=[16, 32], **QUICK)
+@pytest.mark.parametrize("model", [Squeezing, Standardizing])
+def test_a_module_without_gradients_of_single_examples_keeps_its_answer(small, model):
+    found = dsgd.equivalence(small(model=model, steps=2), batches=[16, 32], **QUICK)
     assert (found.power.n, found.arms[16].values["power_centralized"].n) == (1, 0)
     assert any("no gradient of a single example" in note for note in found.notes)
 
@@ -188,7 +245,7 @@ def test_a_module_that_fails_on_single_examples_keeps_its_answer(small):
 def test_a_folder_without_gradient_variances_is_not_trained_again(small, tmp_path, monkeypatch):
     asked = QUICK | {"batches": [16, 32], "out": tmp_path}
     with monkeypatch.context() as release:
-        release.setattr("dsgd.study.equivalence.plan.twin_is_plain_sgd", lambda run: False)
+        release.setattr("dsgd.study.equivalence.plan.steps_by_plain_sgd", lambda run: False)
         before = dsgd.equivalence(small(steps=2), **asked)
     folders = sorted(tmp_path.glob("runs/*"))
     found = dsgd.equivalence(small(steps=2), **asked)
@@ -201,7 +258,7 @@ def test_a_folder_without_gradient_variances_is_not_trained_again(small, tmp_pat
 def test_readme_and_the_guide_show_what_their_command_prints(dsgd_command):
     (command,) = re.findall(r"^dsgd (.*--batches.*)", readme.README, re.MULTILINE)
     guide = (readme.ROOT / "docs" / "guides" / "equivalence.md").read_text("utf-8").replace("\\\n  ", "")
-    shown = re.search(r"```text\n(From batch.*?)```", guide, re.DOTALL)[1]
+    shown = re.search(r"```text\n(From total batch.*?)```", guide, re.DOTALL)[1]
     exponents = re.findall(r"\S+ \[\S+ \S+\]", readme.README.partition(command)[2].partition("##")[0])
     assert (command in guide, [exponent in shown for exponent in exponents]) == (True, [True, True])
     assert readme.missing_lines(shown, dsgd_command(*shlex.split(command))[1]) == []

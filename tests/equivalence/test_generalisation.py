@@ -201,6 +201,12 @@ def test_settings_are_named_and_not_counted(sharp, said):
     assert said in answer_of(in_sweep([gaining(0.0, sharp=ratio) for ratio in sharp], settings, [64]))
 
 
+def test_a_rival_that_wins_is_named_with_its_setting_and_lead():
+    arms = [arm(five(0.0), rivals={2.0: [history(0, gain=lead)] * 5}, test_examples=360) for lead in (0.0, 0.05)]
+    said = "loses to another centralized learning rate for n=8 (-5.0 ± 0.2 points)."
+    assert said in answer_of(in_sweep(arms, [{"n": 4}, {"n": 8}], [64]))
+
+
 def test_the_advised_seeds_are_those_of_the_named_batch_size():
     arms = [replace(gaining(0.0), seeds_needed={"generalisation": total}) for total in (100, 20)]
     assert answer_of(in_sweep(arms, [{}], [32, 512])).endswith("the test result at batch size 512 (--seeds 20).")
@@ -301,7 +307,7 @@ def test_every_answer_has_few_short_sentences_and_counts_no_settings():
         arms = with_exponents(arms, random) if len(batches) > 1 else arms
         answer = answer_of(arms)
         sentences = sentences_of(answer)
-        assert len(sentences) <= 4 + (len(arms) > 1) + 2 * (len(batches) > 1), answer
+        assert len(sentences) <= 4 + (len(arms) > 1) + 4 * (len(batches) > 1), answer
         assert not re.search(r"(\d|none) of \d+ (?!seeds)", answer), answer
         words = [re.sub(r" \[.*?\]| ± \S+", "", sentence).split() for sentence in sentences]
         assert max(map(len, words)) <= 25, answer

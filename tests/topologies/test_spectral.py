@@ -267,11 +267,6 @@ def test_the_smallest_eigenvalue_of_a_large_graph_is_the_dense_one(graph):
     assert facts(topology)["smallest_eigenvalue"] == pytest.approx(np.linalg.eigvalsh(topology.matrix().toarray())[0])
 
 
-def test_a_smallest_eigenvalue_that_does_not_converge_is_none(monkeypatch):
-    monkeypatch.setattr("topologies.eigenvalues.MOST_STEPS", 40)
-    assert facts(Topology("path", 601))["smallest_eigenvalue"] is None
-
-
 @pytest.mark.parametrize("graph", ["ring", "star", "complete", "exponential"])
 def test_facts_of_one_node(graph):
     described = facts(Topology(graph, 1))

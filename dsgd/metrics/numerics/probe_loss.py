@@ -59,7 +59,7 @@ class ProbeLoss:
         """Return the Hessian at the model."""
         network, count, peers = self._of_parameters, len(self.split.y), self.peers
         size, sample = examples_in_graphs(network, self.split), self._loss_on(0, min(FEW, self._part))
-        if (peers.size == 1 and size >= min(count, self._part)) or not self._is_separable():
+        if (peers.size == 1 and size >= min(count, self._part)) or not self.is_separable():
             parts = [self.parts[i] for i in peers.share(range(len(self.parts)))]
             return hessian_of(self, network, parts, min(count, self._part), sample)
         # Equal parts, the same number for each worker. They have two examples or more, since a module may `squeeze()`.
@@ -75,7 +75,7 @@ class ProbeLoss:
         weights = 1 if every is None else every[start:stop]
         return lambda row: (network.losses(row, x, y) * weights).sum() / count
 
-    def _is_separable(self) -> bool:
+    def is_separable(self) -> bool:
         """True if an example's loss does not depend on the others in its pass, as it does by batch statistics."""
         import torch
 

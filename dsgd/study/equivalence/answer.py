@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.batch_scaling import NO_EXPONENT, scaling_topics
+from dsgd.study.equivalence.batch_scaling import no_exponent, rate_caveat, scaling_topics
 from dsgd.study.equivalence.clauses import (
     IN_THE_TABLE,
     first_short,
@@ -19,7 +19,7 @@ from dsgd.study.equivalence.clauses import (
     is_short,
     joined,
     listed,
-    named_seeds,
+    numbered,
     outcomes,
     where,
 )
@@ -73,7 +73,6 @@ from dsgd.study.equivalence.tables import (
 
 QUESTION = "Is D-SGD more accurate or flatter than centralized training, and does SAM explain the difference?"
 BATCH_QUESTION = "Does D-SGD's sharpness regulariser decrease as the total batch size grows?"
-MOST_SENTENCES = 4  # of the answer about one setting
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
@@ -102,21 +101,24 @@ def answer_of(arms: Sequence[Arm]) -> str:
 
 
 def _of_one(arm: Arm) -> list[list[str]]:
-    topics = [_test_result(arm), _sharpness(arm), _sam(arm), _rival(arm), _limits([arm])]
-    if sum(map(bool, topics)) > MOST_SENTENCES:  # SAM then shares a sentence with the sharpness, or else with the rival
-        first = 1 if any(map(is_short, joined(topics[1], topics[2]))) else 2
-        topics[first : first + 2] = [joined(topics[first], topics[first + 1])]
-    return topics
+    test_result, sharpness, sam = _test_result(arm), _sharpness(arm), _sam(arm)
+    rival, limits = _rival(arm), _limits([arm])
+    if not (rival and limits):
+        return [test_result, sharpness, sam, rival, limits]
+    # For at most four sentences, SAM shares one with the sharpness, or else with the rival.
+    if any(map(is_short, joined(sharpness, sam))):
+        return [test_result, joined(sharpness, sam), rival, limits]
+    return [test_result, sharpness, joined(sam, rival), limits]
 
 
 def _of_several(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[list[str]]:
     test_results, sam_shares = _test_results(trained, arms), _sam_shares(trained, arms)
     if any(value_of(arm, "power").n for arm in arms):
-        topics = [*scaling_topics(arms), sam_shares, test_results]
+        topics = [*scaling_topics(arms), rate_caveat(arms), sam_shares, test_results]
+    elif has_batches(arms):
+        topics = [no_exponent(arms), rate_caveat(arms), _sharpnesses(trained, arms), sam_shares, test_results]
     else:
         topics = [test_results, _sharpnesses(trained, arms), sam_shares]
-        if has_batches(arms):
-            topics.insert(0, [NO_EXPONENT])
     return [*topics, _rivals(trained, arms), _limits(arms)]
 
 
@@ -313,11 +315,12 @@ def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     against = " from the fair twin" if any(map(has_separate_twin, trained)) else ""
     clauses = [f"D-SGD has no clear sharpness difference{against} for SAM to explain"]
     if changed := [arm for arm in trained if sam_outcome(arm)]:
-        groups: dict[str, list[Arm]] = {}
-        for outcome, some in grouped(changed, sam_outcome).items():
-            groups[f"{SAM_VERBS[outcome]} it" if groups else f"{SAM_VERBS[outcome]} D-SGD's sharpness"] = some
+        (first, first_arms), *others = grouped(changed, sam_outcome).items()
+        groups = {f"{SAM_VERBS[first]} D-SGD's sharpness": first_arms}
+        groups |= {f"{SAM_VERBS[outcome]} it": some for outcome, some in others}
+        with_shares = outcomes(groups, arms, lambda arm: f"{percent(value_of(arm, SHARE))} explained")
         clauses = [
-            f"the SAM twin {outcomes(groups, arms, lambda arm: f'{percent(value_of(arm, SHARE))} explained')}",
+            f"the SAM twin {with_shares}",
             f"the SAM twin {outcomes(groups, arms)}",
             f"the sharpness that the SAM twin explains {IN_THE_TABLE}",
         ]
@@ -328,18 +331,18 @@ def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
 
 
 def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    """Say where centralized training at another learning rate clearly beats D-SGD. The table has the rest."""
     if all(len(arm.rivals) < 2 for arm in trained):
         return []
-    best = [(arm, rival) for arm in trained if (rival := best_rival(arm))]
-    if not best:
+    if not any(map(best_rival, trained)):
         return [NO_STABLE_RIVAL]
-    clauses = ["no other centralized learning rate clearly beats D-SGD"]
-    if beaten := [arm for arm, rival in best if outcome_against(arm, rival) == "worse"]:
-        claim = "another centralized learning rate clearly beats D-SGD"
-        clauses = [f"{claim}{where(beaten, arms)}", f"{claim} in some settings (see the table)"]
-    if all(map(has_accuracy, trained)):
-        scores = listed([f"{_score(arm, rival)}{where([arm], arms)}" for arm, rival in best])
-        clauses.insert(0, f"against the best other centralized learning rate, D-SGD scores {scores}")
+    beaten = [arm for arm in trained if (rival := best_rival(arm)) and outcome_against(arm, rival) == "worse"]
+    if not beaten:
+        return []
+    claim = "D-SGD clearly loses to another centralized learning rate"
+    clauses = [outcomes({claim: beaten}, arms), f"{claim} in some settings (see the table)"]
+    if all(map(has_accuracy, beaten)):
+        clauses.insert(0, outcomes({claim: beaten}, arms, lambda arm: _score(arm, str(best_rival(arm)))))
     return clauses
 
 
@@ -359,9 +362,10 @@ def _limiting_facts(arms: Sequence[Arm], place: Place) -> list[str]:
     elif any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
         facts.append("diverged runs are not counted")
     for arm in arms:
-        if (rival := best_rival(arm)) and (seeds := failed_seeds(arm, rival)):
+        rival = best_rival(arm)
+        if rival is not None and (seeds := failed_seeds(arm, rival)):
             rate = _multiple(arm.rivals[rival])
-            facts.append(f"centralized training at {rate} the rate failed in {named_seeds(seeds)}{place([arm])}")
+            facts.append(f"centralized training at {rate} the rate failed in {numbered('seed', seeds)}{place([arm])}")
     if mistuned := [arm for arm in arms if is_mistuned(arm)]:
         facts.append(f"the learning rate needs tuning{place(mistuned)} before these comparisons mean much")
     if limited := [arm for arm in arms if arm.limited_by_test_set]:

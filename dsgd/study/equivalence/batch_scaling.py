@@ -9,49 +9,78 @@ import math
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 
-from dsgd.study.equivalence.clauses import IN_THE_TABLE, grouped, joined, outcomes
+from dsgd.study.equivalence.clauses import IN_THE_TABLE, grouped, is_short, numbered, outcomes
 from dsgd.study.equivalence.comparison import BOTH_FAILED, DSGD_FAILED, RATIO, SHARPNESS_MARGIN, is_within
 from dsgd.study.equivalence.final_models import ratio_change
-from dsgd.study.equivalence.findings import CENTRALIZED_POWER, Arm, change_of, value_of
-from dsgd.study.equivalence.tables import batches_of, common_reference, hundredths, rate_exponent, scale_of, setting_of
+from dsgd.study.equivalence.findings import CENTRALIZED_POWER, DSGD, Arm, change_of, value_of
+from dsgd.study.equivalence.tables import (
+    batches_of,
+    common_rates,
+    common_reference,
+    hundredths,
+    rate_exponent,
+    scale_of,
+    setting_of,
+)
 
 LEAST_EXPONENT = -0.1  # an interval that contains 0 and stays above this shows no decrease
+FURTHER = 0.5  # a model with a smaller fraction of another's training loss has converged further
 GROWS, STAYS, SHRINKS, DIPS = "grows", "does not shrink", "shrinks", "shrinks only between some sizes"
 UNCLEAR = "may rise or fall"
 VERDICTS = {GROWS: "confirms", STAYS: "confirms", SHRINKS: "contradicts", DIPS: "partly contradicts"}
 UNTESTED, OPEN = "does not test", "does not decide"
-CLAIM = "claim that D-SGD's regulariser does not decrease"
-NO_EXPONENT = "the claim on batch size stays open: no seed has a positive regulariser at every batch size"
+CLAIM = "Zhu et al.'s claim that D-SGD's regulariser does not decrease"
+RATE_MAY_CAUSE = "any difference between these batch sizes may come from the learning rate: compare with --rate fixed"
 
 
 def scaling_topics(arms: Sequence[Arm]) -> list[list[str]]:
     """Return the clauses on both regularisers, on the paper's claim and on the flattening."""
     # The first arm of a setting stands for it: all of its arms have the same exponents.
-    settings = [series[0] for series in grouped(arms, setting_of).values()]
-    return [clauses(settings, arms) for clauses in (_regularisers, _claim, _flattening)]
+    firsts = [series[0] for series in grouped(arms, setting_of).values()]
+    return [*_regularisers(firsts, arms), _claim(firsts, arms), _flattening(firsts, arms)]
 
 
-def _regularisers(settings: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    own = grouped(settings, lambda arm: _dsgd_trend(batches_of(arm, arms)))
-    own_trends = [outcomes(own, settings, _exponent("power", "exponent ")), outcomes(own, settings), IN_THE_TABLE]
-    clauses = [f"{_span(settings, arms)}, D-SGD's regulariser {trend}" for trend in own_trends]
-    if not any(value_of(arm, CENTRALIZED_POWER).n for arm in settings):  # a note gives the reason
-        return clauses
-
-    centralized = grouped(settings, lambda arm: _trend(arm, CENTRALIZED_POWER))
-    trends = [outcomes(centralized, settings, _exponent(CENTRALIZED_POWER)), outcomes(centralized, settings)]
-    return joined(clauses, [f"centralized SGD's {trend}" for trend in (*trends, "is tabulated")])
+def rate_caveat(arms: Sequence[Arm]) -> list[str]:
+    """Warn if the learning rate changes with the batch size."""
+    return [RATE_MAY_CAUSE] if _rate_varies(arms) else []
 
 
-def _span(settings: Sequence[Arm], arms: Sequence[Arm]) -> str:
+def no_exponent(arms: Sequence[Arm]) -> list[str]:
+    """Say why no setting has a scaling exponent."""
+    clauses = [f"{_batch_range(arms)}, no seed has a positive regulariser throughout, so there is no exponent"]
+    if lost := sorted({int(arm.batch) for arm in arms if not arm.seeds}):
+        advice = f"divergence leaves no exponent: repeat without {numbered('batch size', lost)}"
+        clauses = [f"{_batch_range(arms)}, {advice}", advice]
+    return clauses
+
+
+def _regularisers(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[list[str]]:
+    """Return one topic if both regularisers fit into a sentence with their exponents, and else one for each."""
+    by_trend = grouped(firsts, lambda arm: _dsgd_trend(batches_of(arm, arms)))
+    trends = [outcomes(by_trend, firsts, _exponent("power", "exponent ")), outcomes(by_trend, firsts), IN_THE_TABLE]
+    of_dsgd = [f"{_batch_range(arms)}, D-SGD's regulariser {trend}" for trend in trends]
+    measured = [arm for arm in firsts if value_of(arm, CENTRALIZED_POWER).n]
+    if not measured:  # a note gives the reason
+        return [of_dsgd]
+
+    by_trend = grouped(measured, lambda arm: _trend(arm, CENTRALIZED_POWER))
+    trends = [outcomes(by_trend, firsts, _exponent(CENTRALIZED_POWER)), outcomes(by_trend, firsts), IN_THE_TABLE]
+    both = f"{of_dsgd[0]}, and centralized SGD's {trends[0]}"
+    if is_short(both):
+        return [[both]]
+    return [of_dsgd, [f"centralized SGD's regulariser {trend}" for trend in trends]]
+
+
+def _batch_range(arms: Sequence[Arm]) -> str:
     """Name the smallest and the largest batch size, with their learning rates."""
-    first, *_, last = batches_of(settings[0], arms)
-    span = f"from batch size {first.batch} to {last.batch}"
-    if len({(arm.batch, arm.lr) for arm in arms}) * len(settings) > len(arms):
-        return f"{span} ({'varying' if _rate_varies(arms) else 'fixed'} learning rates)"
+    first, *_, last = batches_of(arms[0], arms)
+    sizes = f"from total batch size {first.batch} to {last.batch}"
+    if common_rates(arms) is None:
+        rule = "varying" if _rate_varies(arms) else "fixed"
+        return f"{sizes} ({rule} learning rates)"
     if not _rate_varies(arms):
-        return f"{span} (learning rate fixed at {first.lr:.3g})"
-    return f"from batch size {first.batch} (learning rate {first.lr:.3g}) to {last.batch} (rate {last.lr:.3g})"
+        return f"{sizes} (learning rate fixed at {first.lr:.3g})"
+    return f"from total batch size {first.batch} (learning rate {first.lr:.3g}) to {last.batch} (rate {last.lr:.3g})"
 
 
 def _rate_varies(arms: Sequence[Arm]) -> bool:
@@ -67,9 +96,9 @@ def _trend(arm: Arm, name: str) -> str:
     exponent = value_of(arm, name)
     if exponent.lo is None or exponent.hi is None:
         return UNCLEAR
-    if exponent.lo > 0:
+    if round(exponent.lo, 2) > 0:  # as it is printed
         return GROWS
-    if exponent.hi < 0:
+    if round(exponent.hi, 2) < 0:
         return SHRINKS
     return STAYS if exponent.lo > LEAST_EXPONENT else UNCLEAR
 
@@ -83,39 +112,52 @@ def _dsgd_trend(series: Sequence[Arm]) -> str:
     return DIPS if dips else trend
 
 
-def _claim(settings: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    groups = grouped(settings, lambda arm: _verdict(batches_of(arm, arms)))
+def _claim(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    groups = grouped(firsts, lambda arm: _verdict(batches_of(arm, arms)))
     if len(groups) > 1:
-        verdicts = outcomes({f"{verdict} it": some for verdict, some in groups.items()}, settings)
+        verdicts = outcomes({f"{verdict} it": some for verdict, some in groups.items()}, firsts)
         return [
             f"Zhu et al. claim no decrease under linear learning-rate scaling: this {verdicts}",
-            f"the outcome of Zhu et al.'s {CLAIM} under linear learning-rate scaling {IN_THE_TABLE}",
+            f"the outcome of {CLAIM} differs between the settings",
         ]
     (verdict,) = groups
+    if verdict == UNTESTED and any(_scales_linearly(arm, arms) for arm in firsts):
+        return [f"this {verdict} {CLAIM}, which is about plain SGD (optimizer=sgd, without momentum)"]
     if verdict == UNTESTED:
-        return [f"this {verdict} Zhu et al.'s {CLAIM}, because they scale the learning rate linearly (--rate scaled)"]
-    return [f"this {verdict} Zhu et al.'s {CLAIM}, under their protocol of linear learning-rate scaling"]
+        return [f"this {verdict} {CLAIM}, because they scale the learning rate linearly (--rate scaled)"]
+    if verdict == VERDICTS[SHRINKS] and any(_converges_further(batches_of(arm, arms)) for arm in firsts):
+        return [f"under their protocol this {verdict} {CLAIM}, but larger batches also converged further"]
+    return [f"this {verdict} {CLAIM}, under their protocol of linear learning-rate scaling"]
+
+
+def _scales_linearly(arm: Arm, arms: Sequence[Arm]) -> bool:
+    return math.isclose(rate_exponent(arm, arms), 1.0)
+
+
+def _converges_further(series: Sequence[Arm]) -> bool:
+    """True if the largest batch size ends with a far lower training loss, which alone lowers both regularisers."""
+    change = ratio_change(series[0], series[-1], f"train_loss_{DSGD}").estimate
+    return change is not None and change < FURTHER
 
 
 def _verdict(series: Sequence[Arm]) -> str:
-    if not math.isclose(rate_exponent(series[0], series), 1.0):
+    if not (_scales_linearly(series[0], series) and series[0].is_plain_sgd):
         return UNTESTED
     if any(arm.generalisation in (DSGD_FAILED, BOTH_FAILED) for arm in series):  # the claim is about models that train
         return OPEN
     return VERDICTS.get(_dsgd_trend(series), OPEN)
 
 
-def _flattening(settings: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+def _flattening(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     def ratios(arm: Arm) -> str:
         first, *_, last = (hundredths(value_of(end, RATIO)) for end in batches_of(arm, arms))
         return f"from {first} to {last} times as sharp as {common_reference(arms)}"
 
-    groups = grouped(settings, lambda arm: _flattening_trend(batches_of(arm, arms)))
-    trends = [outcomes(groups, settings), IN_THE_TABLE]
+    groups = grouped(firsts, lambda arm: _flattening_trend(batches_of(arm, arms)))
+    trends = [outcomes(groups, firsts), IN_THE_TABLE]
     if all(value_of(arm, RATIO).n for arm in arms):
-        trends.insert(0, outcomes(groups, settings, ratios))
-    caveat = ", though any trend may come from the learning rate" if _rate_varies(arms) else ""
-    return [f"D-SGD's flattening{scale_of(arms)} {trend}{caveat}" for trend in trends]
+        trends.insert(0, outcomes(groups, firsts, ratios))
+    return [f"D-SGD's flattening{scale_of(arms)} {trend}" for trend in trends]
 
 
 def _flattening_trend(series: Sequence[Arm]) -> str:
@@ -126,7 +168,8 @@ def _flattening_trend(series: Sequence[Arm]) -> str:
         return "is unknown"
     if all(is_within(value_of(arm, RATIO), 1 / SHARPNESS_MARGIN, SHARPNESS_MARGIN) for arm in series):
         return "is negligible throughout"
-    if all(arm.flatness == "sharper" for arm in series):
+    outcomes_by_size = {arm.flatness for arm in series}
+    if "sharper" in outcomes_by_size and "flatter" not in outcomes_by_size:
         return "is absent"
     if change_of(change) < 0 and last.flatness == "flatter":
         return "grows"

@@ -11,7 +11,7 @@ from dsgd.study.equivalence.tables import has_batches, setting_of
 
 MOST_WORDS = 25  # of a sentence, in which a confidence interval is part of its number
 INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
-IN_THE_TABLE = "depends on the setting (see the table)"
+IN_THE_TABLE = "is in the table"
 
 Groups = Mapping[str, Sequence[Arm]]
 
@@ -31,7 +31,8 @@ def outcomes(groups: Groups, arms: Sequence[Arm], value: Callable[[Arm], str] | 
         if value is None:
             clauses.append(f"{phrase}{where(some, arms)}")
         else:
-            clauses.append(phrase + " and".join(f"{where([arm], arms)} ({value(arm)})" for arm in some))
+            places = [f"{where([arm], arms)} ({value(arm)})" for arm in some]
+            clauses.append(phrase + " and".join(places))
     return listed(clauses)
 
 
@@ -46,8 +47,7 @@ def where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
     totals = [*dict.fromkeys(arm.batch for arm in some)]
     has_totals = has_batches(arms) and len({arm.batch for arm in arms}) > 1
     if has_totals and [arm for arm in arms if arm.batch in totals] == some:
-        noun = "batch size" if len(totals) == 1 else "batch sizes"
-        return f" at {noun} {listed([*map(str, totals)])}"
+        return f" at {numbered('batch size', totals)}"
     for name in some[0].settings:
         values = [*dict.fromkeys(str(arm.settings.get(name)) for arm in some)]
         if [arm for arm in arms if str(arm.settings.get(name)) in values] == some:
@@ -57,15 +57,19 @@ def where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
     return f" for {listed([*map(setting_of, some)])}"
 
 
-def named_seeds(seeds: Sequence[int]) -> str:
-    return f"seed{'s' * (len(seeds) > 1)} {listed([*map(str, seeds)])}"
+def numbered(noun: str, numbers: Sequence[object]) -> str:
+    """Return "seed 3", or "seeds 1 and 3"."""
+    nouns = noun if len(numbers) == 1 else f"{noun}s"
+    return f"{nouns} {listed([*map(str, numbers)])}"
 
 
 def listed(texts: Sequence[str]) -> str:
+    """Return "a, b and c"."""
     return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))
 
 
 def joined(firsts: Iterable[str], seconds: Iterable[str]) -> list[str]:
+    """Join each first clause with each second one, in their order of preference."""
     return [f"{first}, and {second}" for first, second in product(firsts, seconds)]
 
 

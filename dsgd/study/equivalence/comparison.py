@@ -137,10 +137,11 @@ def is_mistuned(arm: Arm) -> bool:
     return best - max(given) > FAR_BEHIND
 
 
-def failures(arm: Arm, rival: str = "") -> dict[int, str]:
-    """Return the seeds in which D-SGD, a rival (by default the reference) or both failed to train, by the curves."""
+def failures(arm: Arm, reference: str | None = None) -> dict[int, str]:
+    """Return the seeds in which D-SGD, a model (by default its reference) or both failed to train, by their curves."""
     found = {}
-    reference = rival or reference_of(arm)
+    if reference is None:
+        reference = reference_of(arm)
     for seed, values in arm.by_seed.items():
         if seed in diverged_seeds(arm, reference):
             found[seed] = CENTRALIZED_FAILED

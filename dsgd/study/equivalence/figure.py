@@ -15,6 +15,7 @@ from dsgd.reports.paper import DASHES, given_axes, root_figure, save
 from dsgd.reports.plots import MARKERS, Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.clauses import grouped
+from dsgd.study.equivalence.comparison import RATIO
 from dsgd.study.equivalence.findings import (
     CENTRALIZED_POWER,
     CENTRALIZED_REGULARISER,
@@ -28,6 +29,7 @@ from dsgd.study.equivalence.findings import (
 )
 from dsgd.study.equivalence.tables import (
     TERM_LABELS,
+    common_rates,
     common_reference,
     has_batches,
     hundredths,
@@ -51,6 +53,7 @@ WIDTH, LETTERS = 9.6, 44  # inches of the figure, and the letters that fit below
 SHARE_MARKERS, TERM_MARKERS = "ph", "<>d"
 STAR, ASTERISK = 1, 2  # matplotlib's numbers
 REGULARISERS = {"D-SGD": ("regulariser", "power"), "centralized": (CENTRALIZED_REGULARISER, CENTRALIZED_POWER)}
+RATIO_TICKS = (0.15, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3)
 
 Panel = Callable[["Axes", Sequence[Arm]], str]  # draws, and returns its caption
 
@@ -183,7 +186,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
         axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
     axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel=ylabel)
     if len(arms) > 1 and axes.dataLim.y0 > 0:  # one wide interval would flatten a linear axis
-        axes.set_yscale("log")
+        axes.set(yscale="log", ylim=(axes.dataLim.y0 / 1.2, 1.2 * top))
         plain_log_ticks(axes)
     elif top > 0:
         axes.set_ylim(min(0.0, axes.dataLim.y0), 1.04 * top)
@@ -217,35 +220,38 @@ def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
 def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, series in enumerate(grouped(arms, setting_of).values()):
         first = series[0]
-        for model, (label, (name, power)) in enumerate(REGULARISERS.items()):
-            if not first.settings:  # a sweep's legend has no room for it
+        for colour, (label, (name, power)) in enumerate(REGULARISERS.items()):
+            if value_of(first, power).n and not first.settings:  # a sweep's legend has no room for it
                 label += f", exponent {hundredths(value_of(first, power))}"
-            _over_batches(axes, series, name, _setting_style(model, label, first, place))
-        if drawn := [arm for arm in series if (value_of(arm, "regulariser").estimate or 0.0) > 0]:
-            totals, exponent = [float(arm.batch) for arm in drawn], linear_theory(first, arms)
-            start = value_of(drawn[0], "regulariser").estimate or 0.0
-            theory = [start * (total / totals[0]) ** exponent for total in totals]
-            axes.plot(totals, theory, label="" if place else f"D-SGD in linear theory: {exponent:g}", **DOTTED)
+            _curve(axes, _over_batches(series, name), _setting_style(colour, label, first, place))
+        if points := _over_batches(series, "regulariser"):
+            smallest, exponent = min(points), linear_theory(first, arms)
+            (start,) = floats([points[smallest].mean.estimate])
+            theory = [start * (total / smallest) ** exponent for total in points]
+            axes.plot([*points], theory, label="" if place else f"D-SGD in linear theory: {exponent:g}", **DOTTED)
     axes.set(title="Regularisers", ylabel="added loss", yscale="log")
     _mark_batches(axes, arms)
     return (
         "D-SGD's regulariser is the mean rise of the loss under SAM's perturbations, and centralized SGD's is "
-        "lr / (4 B) times the gradient variance. Linear theory holds far below the stability threshold, where gradient "
-        "noise alone separates the replicas."
+        "lr / (4 B) times the gradient variance. Linear theory holds on IID data and far below the stability "
+        "threshold, where gradient noise alone separates the replicas."
     )
 
 
 def _flattening(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, series in enumerate(grouped(arms, setting_of).values()):
         first = series[0]
-        _over_batches(axes, series, f"compared_ratio_{DSGD}", _setting_style(0, "D-SGD", first, place))
+        _curve(axes, _over_batches(series, RATIO), _setting_style(0, "D-SGD", first, place))
         twin = _setting_style(2, "SAM twin", first, place) | {"markerfacecolor": "none"}
-        _over_batches(axes, series, f"compared_ratio_{first.twins[1]}", twin)
+        _curve(axes, _over_batches(series, f"compared_ratio_{first.twins[1]}"), twin)
     axes.axhline(1, **DOTTED)
     axes.set(title="Flattening (up is flatter)", ylabel=f"sharpness / {reference_label(arms)}", yscale="log")
     bottom, top = axes.get_ylim()
-    axes.set_ylim(max(top, 1.1), min(bottom, 0.45))  # a negligible flattening must look small
+    sharpest, flattest = max(top, 1.1), min(bottom, 0.45)  # a negligible flattening must look small
+    axes.set_ylim(sharpest, flattest)
     _mark_batches(axes, arms)
+    if sharpest < 10 * flattest:
+        axes.set_yticks([tick for tick in RATIO_TICKS if flattest < tick < sharpest])
     return (
         f"The final sharpness{scale_of(arms)}, relative to that of {common_reference(arms)} at the same learning rate."
     )
@@ -254,27 +260,28 @@ def _flattening(axes: Axes, arms: Sequence[Arm]) -> str:
 SCALING_PANELS = (_regulariser, _flattening)
 
 
-def _setting_style(model: int, label: str, arm: Arm, place: int) -> dict[str, Any]:
+def _setting_style(colour: int, label: str, arm: Arm, place: int) -> dict[str, Any]:
     """Return a model's style, with the marker and the dashes of a swept setting."""
     if not arm.settings:
-        return model_style(model, label)
+        return model_style(colour, label)
     marks = {"marker": (6 + place, STAR, 0), "markersize": 8, "linestyle": DASHES[place % len(DASHES)]}
-    return model_style(model, f"{setting_of(arm)}: {label}") | marks
+    return model_style(colour, f"{setting_of(arm)}: {label}") | marks
 
 
-def _over_batches(axes: Axes, series: Sequence[Arm], name: str, style: dict[str, Any]) -> None:
-    positive = [arm for arm in series if (value_of(arm, name).estimate or 0.0) > 0]
-    _curve(axes, {float(arm.batch): _on_log_axis(_point(arm, name)) for arm in positive}, style)
+def _over_batches(series: Sequence[Arm], name: str) -> dict[float, Point]:
+    """Return the points of a value that a logarithmic axis can hold, by total batch size."""
+    points = {float(arm.batch): _on_log_axis(_point(arm, name)) for arm in series}
+    return {total: point for total, point in points.items() if point.mean.estimate and point.mean.estimate > 0}
 
 
 def _mark_batches(axes: Axes, arms: Sequence[Arm]) -> None:
     """Mark the batch sizes, with their learning rates unless these differ between the settings."""
     plain_log_ticks(axes)
     axes.set_xscale("log")
-    rates = {arm.batch: arm.lr for arm in arms}
-    shares_rates = all(rates[arm.batch] == arm.lr for arm in arms)
-    labels = [f"{total}\nlr {lr:.3g}" if shares_rates else str(total) for total, lr in rates.items()]
-    axes.set_xticks([*map(float, rates)], labels)
+    labels = {float(arm.batch): str(arm.batch) for arm in arms}
+    if rates := common_rates(arms):
+        labels = {float(total): f"{total}\nlr {lr:.3g}" for total, lr in rates.items()}
+    axes.set_xticks([*labels], [*labels.values()])
     axes.set_xticks([], minor=True)
     axes.set_xlabel("total batch size")
 

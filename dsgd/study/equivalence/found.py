@@ -16,7 +16,6 @@ from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
 from dsgd.reports.paper import ENDINGS, check_ending, drawn
-from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
@@ -48,6 +47,8 @@ KEYWORDS = {
     "--seeds ": "seeds=",
     "=average_second_moments": '="average_second_moments"',
     "--rate scaled": 'rate="scaled"',
+    "--rate fixed": 'rate="fixed"',
+    "--points": "points=",
     "--examples": "examples=",
     "--lr-factors": "lr_factors=",
     "--no-baseline (in Python, baseline=False)": "baseline=False",
@@ -135,8 +136,8 @@ class Found:
                 "folder": self.folder,
             }
         )
-        for table in self._batch_tables:
-            lines, _, caption = str(table).rpartition("\n\n")
+        if self.scaling:
+            lines, _, caption = str(batch_table([*self.arms.values()])).rpartition("\n\n")
             found["batch_table"] = f"{lines}\n{fill(caption, WIDTH)}".replace("−", "-")
         for arm in found["arms"]:
             del arm["labels"], arm["_main_table"]  # the table has them
@@ -226,7 +227,9 @@ class Found:
         if file.suffix.lower() in ENDINGS:
             figure_of([*self.arms.values()], file)
             return
-        tables = [*overviews_of([*self.arms.values()]), *self._batch_tables]
+        tables = overviews_of([*self.arms.values()])
+        if self.scaling:
+            tables.append(batch_table([*self.arms.values()]))
         if file.suffix.lower() == ".tex":
             write_atomically(file, "\n\\medskip\n\n".join(table.latex() for table in tables))
         else:
@@ -249,9 +252,12 @@ class Found:
         return {name: figure for name, figure in figures.items() if figure}
 
     @property
-    def _batch_tables(self) -> list[PaperTable]:
-        """Return the short table below the answer, if there are several batch sizes."""
-        return [batch_table([*self.arms.values()])] if self.scaling else []
+    def _batch_table(self) -> Table | None:
+        """Return the short table below the answer, with its heads on one line; None without several batch sizes."""
+        if self.scaling is None:
+            return None
+        table = batch_table([*self.arms.values()])
+        return Table("By batch size", [" ".join(head).strip() for head in table.heads], table.rows, table.notes[0])
 
     @property
     def _question(self) -> str:
@@ -278,7 +284,9 @@ class Found:
     def _repr_html_(self) -> str:
         """Return answer, figures and tables for notebooks."""
         summary = self._python_summary()
-        parts = [f"<p>{element('b', summary['answer'])}</p>", *(table._html() for table in self._batch_tables)]
+        parts = [f"<p>{element('b', summary['answer'])}</p>"]
+        if self._batch_table:
+            parts.append(self._batch_table._repr_html_())
         parts.append(element("p", f"{SAM_TWIN} {self.setting}"))
         first, *others = self._figures.values()
         parts.append(first._repr_html_())
@@ -298,8 +306,7 @@ class Found:
         """Return the report as one HTML page."""
         words = {"question": self._question, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
         is_decided = all(arm.seeds and not arm.seeds_needed for arm in self.arms.values())
-        tables = [Table("By batch size", table.columns, table.rows, table.notes[0]) for table in self._batch_tables]
-        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "batch_tables": tables}
+        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "batch_table": self._batch_table}
         figures = inline([*self._figures.values()])
         return without_controls(template("equivalence.html.j2").render(found=self, drawn=figures, **answer, **words))
 
@@ -310,7 +317,7 @@ class Found:
         parts = [
             f"# {self._question}",
             f"**{prose(self.answer)}**",
-            *(table.markdown().rstrip() for table in self._batch_tables),
+            *([self._batch_table._displayed().markdown().rstrip()] if self._batch_table else []),
             *(f"![{figure.title}]({name})" for name, figure in self._figures.items()),
             plain(self.setting),
             *([f"## {BREAKS}", "\n".join(broken)] if broken else [BREAKS_NONE]),
@@ -325,6 +332,7 @@ class Found:
 def _wrapped(sentence: str) -> str:
     """Break a sentence into lines, but not between a number and its unit or interval."""
     glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
+    glued = glued.replace("--rate ", f"--rate{NO_BREAK}")
     return fill(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ").replace(NO_BREAK, " ")
 
 

@@ -33,7 +33,7 @@ from dsgd.study.equivalence.findings import CENTRALIZED_POWER, CENTRALIZED_REGUL
 from dsgd.study.equivalence.found import COMPARISON, CURVES, FIGURE, SCALING, Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
-from dsgd.study.equivalence.rivals import rival_name, twin_is_centralized
+from dsgd.study.equivalence.rivals import rival_name, steps_by_plain_sgd, twin_is_centralized
 from dsgd.study.equivalence.tables import THE_FAIR_TWIN, brackets_of, has_batches, setting_of, table_of, with_main_table
 from dsgd.study.equivalence.upgrade import candidate_plans, judge_arm, upgrade_divergence, upgrade_history
 from dsgd.study.run_store import RESULTS, RIVAL, is_rival, read_contents, refuse_foreign
@@ -350,6 +350,7 @@ def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -
         lr=seeded[0].when(0).lr_max,
         compared_with=rival_name(plan.run) if is_linear or rivals else THE_FAIR_TWIN,
         twin_is_centralized=is_linear,
+        is_plain_sgd=steps_by_plain_sgd(plan.run),
         test_examples=len(plan.run.task.data.load().test) if plan.final_models else 0,
     )
     return judge_arm(with_final_models(arm, histories, rivals)), histories
@@ -407,6 +408,9 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     is_constant = all(isinstance(plan.run.learning_rate, Constant) for plan in plans.values())
     rate = f" {'Learning' if is_constant else 'Peak learning'} rate: {every[0].lr:g}." * (len(rates) == 1)
     sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
+    scaling = None
+    if has_batches(every):
+        scaling = scaling_of(every, folder / SCALING_PDF if folder else None)
     return Found(
         " ".join([answer_of(every), *texts.get(WEIGHTED_LOSS, ())]),
         f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)} {brackets_of(every)}",
@@ -420,7 +424,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         curves_of(every, sampled),
         comparison_of(every, folder and folder / COMPARISON_PDF),
         Results(trained, recorded) if folder else None,
-        scaling=scaling_of(every, folder and folder / SCALING_PDF) if has_batches(every) else None,
+        scaling=scaling,
     )
 
 

@@ -10,7 +10,7 @@ from dsgd.algorithms import CombineThenAdapt
 from dsgd.gradients.spectral_sam import POINTS
 from dsgd.models.own import Own
 from dsgd.reports.far_seeds import far_seed
-from dsgd.study.equivalence.clauses import listed, named_seeds
+from dsgd.study.equivalence.clauses import listed, numbered
 from dsgd.study.equivalence.comparison import (
     FAILURES,
     diverged_seeds,
@@ -35,7 +35,7 @@ from dsgd.study.equivalence.findings import (
     value_of,
 )
 from dsgd.study.equivalence.plan import BASELINE, Plan
-from dsgd.study.equivalence.rivals import ORDERS, centralized_run, twin_is_plain_sgd
+from dsgd.study.equivalence.rivals import ORDERS, centralized_run
 from dsgd.study.equivalence.tables import has_separate_twin, other_rivals
 from dsgd.study.equivalence.upgrade import release_notes
 from dsgd.training.constraints.baseline import why_no_baseline
@@ -45,6 +45,7 @@ from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.run_subclasses import later_setting
 
 UNSETTLED = 0.1  # a Lanczos residual above this share of the eigenvalue
+SMALL_BATCH = 0.1  # of the training set; drawing a larger batch without replacement lowers its noise notably
 UNRESOLVED = {
     "zero": "is zero, as for a quadratic loss",
     "rounding": "is lost in rounding error",
@@ -76,7 +77,7 @@ def notes_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     yield from _of_settings(plan)
     yield from _of_lanczos(plan, histories)
     if len(arms) > 1:
-        yield from _of_regularisers(plan, arms[0], rows)
+        yield from _of_regularisers(plan, arms, rows)
         yield from _of_run_length(plan)
 
 
@@ -107,11 +108,11 @@ def _of_regime(plan: Plan, measured: Sequence[Arm], rows: Sequence[Row]) -> Iter
         )
 
 
-def _at(some: Sequence[Arm], has_others: bool) -> str:
+def _at(arms: Sequence[Arm], has_others: bool) -> str:
     """Name the total batch sizes of some arms of one setting, after a space, unless it has only one."""
     if not has_others:
         return ""
-    return f" at total batch size{'s' * (len(some) > 1)} {listed([str(arm.batch) for arm in some])}"
+    return f" at {numbered('total batch size', [arm.batch for arm in arms])}"
 
 
 def _of_sharpness(rows: Sequence[Row]) -> Iterator[str]:
@@ -175,23 +176,32 @@ def _of_lanczos(plan: Plan, histories: Sequence[History]) -> Iterator[str]:
         yield f"The sharpness has not converged in {plan.lanczos_steps} Lanczos steps in some runs, and may be too low."
 
 
-def _of_regularisers(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:
-    """Say which seeds the exponent lacks, and why centralized SGD's regulariser is missing or only approximate."""
-    if 0 < (count := value_of(arm, "power").n) < plan.seeds:
+def _of_regularisers(plan: Plan, arms: Sequence[Arm], rows: Sequence[Row]) -> Iterator[str]:
+    """Say what the scaling exponents depend on, and why centralized SGD's is missing or only approximate."""
+    yield (
+        f"The regularisers are means over {len(plan.steps)} evaluations (--points), and vanish with the training loss "
+        "or the learning rate. So their exponents depend on the number of steps and on the schedule."
+    )
+    if 0 < (count := value_of(arms[0], "power").n) < plan.seeds:
         yield f"D-SGD's exponent has only the {count} of {plan.seeds} seeds with a positive regulariser at every size."
-    reasons = [row["gradient_variance_missing"] for row in rows if "gradient_variance_missing" in row]
+    if any(row.get("explained_own_shards") for row in rows):
+        yield "Linear theory and centralized SGD's regulariser assume IID data, and need not hold on these shards."
+
     subject = "Centralized SGD's regulariser"
-    if not twin_is_plain_sgd(plan.run):
-        yield (
-            f"{subject} is withheld. Its formula needs dsgd's sgd without momentum, unmodified steps and gradients, "
-            "and one label per example. Zhu et al.'s claim is about plain SGD too."
-        )
+    reasons = [row["gradient_variance_missing"] for row in rows if "gradient_variance_missing" in row]
+    examples, largest = len(plan.run.task.data.load().train), int(arms[-1].batch)
+    if not arms[0].is_plain_sgd:
+        yield f"{subject} is withheld. It needs plain D-SGD with optimizer=sgd, without momentum or clipping."
     elif not plan.gradient_variance:
         yield f"{subject} is missing, because an earlier release began this folder. Use a new folder to measure it."
     elif reasons:
         yield f"{subject} is missing, because the model gives no gradient of a single example ({reasons[0]})."
-    elif any(row.get("explained_own_shards") for row in rows):
-        yield f"{subject} assumes IID sampling. Drawing equally from non-IID shards makes the true one smaller."
+    elif largest > SMALL_BATCH * examples:
+        factor = max(0, examples - largest) / max(1, examples - 1)
+        yield (
+            f"{subject} omits the factor (N - B) / (N - 1) of drawing without replacement, which is {factor:.2f} at "
+            f"total batch size {largest}. With that factor its exponent is lower."
+        )
 
 
 def _of_run_length(plan: Plan) -> Iterator[str]:
@@ -232,10 +242,11 @@ def _of_comparison(arm: Arm, at: str) -> Iterator[str]:
     for rival, factor in arm.rivals.items():
         subject = f"Centralized training with {factor:g} times the learning rate"
         if diverged := diverged_seeds(arm, rival):
-            yield f"{subject} diverged{at} in {named_seeds(diverged)}. The other models keep these seeds."
+            yield f"{subject} diverged{at} in {numbered('seed', diverged)}. The other models keep these seeds."
         failed = [seed for seed in failed_seeds(arm, rival) if seed not in diverged]
         if failed and rival != reference_of(arm):
-            yield f"{subject} failed to train{at} in {named_seeds(failed)}. That counts in its mean, and favours D-SGD."
+            seeds = numbered("seed", failed)
+            yield f"{subject} failed to train{at} in {seeds}. That counts in its mean, and favours D-SGD."
     by_loss = outcome_against(arm, reference_of(arm), "loss")
     if by_loss in ("better", "worse") and same_rate_outcome(arm) not in (by_loss, *FAILURES):
         yield f"Unlike its test accuracy, D-SGD's test loss{at} is clearly {by_loss} than {arm.compared_with}'s."
@@ -259,8 +270,8 @@ def _of_failures(arm: Arm, at: str) -> Iterator[str]:
         if seeds := [seed for seed, found in failed.items() if found == failure]:
             who = who_failed(failure, arm)
             yield (
-                f"{who[0].upper()}{who[1:]} failed to train{at} in {named_seeds(seeds)}: the loss rose or hardly fell. "
-                "Try another learning rate, a warm-up or more steps."
+                f"{who[0].upper()}{who[1:]} failed to train{at} in {numbered('seed', seeds)}: "
+                "the loss rose or hardly fell. Try another learning rate, a warm-up or more steps."
             )
 
 
@@ -271,7 +282,9 @@ def _of_far_seeds(arm: Arm, at: str) -> Iterator[str]:
     by_seed: dict[object, list[str]] = {}
     for label, model in models.items():
         far = far_seed(f"test_{name}_mean_model", [*arm.by_seed], seed_values(arm, f"test_{name}_{model}"))
-        if far is None or (model in arm.rivals and far.seed in failed_seeds(arm, model)):  # that has its own note
+        if far is None:
+            continue
+        if model in arm.rivals and far.seed in failed_seeds(arm, model):  # a failure has its own note
             continue
         own, least, most = (format(value, form).replace("%", " %") for value in (far.value, far.least, far.most))
         by_seed.setdefault(far.seed, []).append(f"{own} for {label} (others {least} to {most})")

@@ -18,7 +18,7 @@ from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Consensus, Equivalence, Explained, GradientNoise, Metric, StabilityEdge
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.names import with_names
-from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized, twin_is_plain_sgd
+from dsgd.study.equivalence.rivals import centralized_run, steps_by_plain_sgd, twin_is_centralized
 from dsgd.training.constraints.baseline import why_no_baseline
 from dsgd.training.recipe.learning_rates import LearningRate, Warmup
 from dsgd.training.recipe.lr_scaling import LrScaling, ScaledSchedule
@@ -50,7 +50,7 @@ class Plan:
     `extended` adds the antithetic twin and the shrinking deviations. With it or `adaptive`, Lanczos stops at
     convergence. `curves` adds the test accuracy and loss during the training. `final_models` adds each test example's
     result and the sharpness at a fixed scale. `scales_schedule` puts the factor of the rate "scaled" into the schedule.
-    `gradient_variance` adds the fair twin's, where it gives centralized SGD's regulariser.
+    `gradient_variance` measures the fair twin's gradient noise under plain SGD, for centralized SGD's regulariser.
     """
 
     run: Run
@@ -157,7 +157,7 @@ class Plan:
             sharpness,
             *([Equivalence(probe_size=self.examples, every=self.every, trace_kinks=True)] if self.orders else []),
         ]
-        if self.gradient_variance and twin_is_plain_sgd(self.run):
+        if self.gradient_variance and steps_by_plain_sgd(self.run):
             metrics.append(GradientNoise(self.examples, self.every, twin=CENTRALIZED))
         # Two deviations can only be kept or swapped, so their rotated twin would be D-SGD itself.
         sam = "rotated" if self.run.n > 2 else "average_direction_sam"

@@ -71,10 +71,11 @@ def twin_is_centralized(run: Run) -> bool:
     return run.task.data.load().targets != "positions"
 
 
-def twin_is_plain_sgd(run: Run) -> bool:
-    """True if the fair twin is SGD without momentum, whose only gradient noise is that of its mini-batches."""
+def steps_by_plain_sgd(run: Run) -> bool:
+    """True for D-SGD without momentum, whose only gradient noise is that of its mini-batches."""
+    is_sgd = run.optimizer_traits.linear and not run.optimizer_traits.momentum
     has_plain_gradients = type(run.gradient) is Plain and not run.gradient_noise
-    return twin_is_centralized(run) and has_plain_gradients and not run.optimizer_traits.momentum
+    return type(run.scheme) in ORDERS and is_sgd and has_plain_gradients and not modifiers.active(run)
 
 
 def rival_name(run: Run) -> str:

@@ -30,7 +30,7 @@ from dsgd.study.equivalence.findings import (
     middle_in_words,
     value_of,
 )
-from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED
+from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED, Total
 from dsgd.study.equivalence.power import most_feasible
 
 Columns = dict[tuple[str, str], list[list[str]]]  # by the two lines of the head: each arm's lines
@@ -63,11 +63,11 @@ ABSENT = "-"
 EXPONENT = "exponent of SAM's regulariser"
 EXPONENT_CAPTION = (
     "The regulariser is the mean rise of the loss under SAM's perturbations, and the exponent is that of the batch "
-    "size. Linear theory holds only far below the stability threshold."
+    "size. Linear theory holds only on IID data, far below the stability threshold."
 )
 BATCH_CAPTION = (
     "D-SGD's regulariser is the loss that the replicas' spread adds, as in SAM. Centralized SGD's is lr / (4 B) times "
-    "the gradient variance, which holds for small lr and a total batch size B far below the number of examples."
+    "the gradient variance, at the total batch size B. With the exponent p, a regulariser goes as B^p."
 )
 THEORY = "linear theory's exponent, far below the threshold"
 
@@ -191,6 +191,12 @@ def rate_exponent(arm: Arm, arms: Sequence[Arm]) -> float:
     if len(series) < 2 or not all(other.lr for other in series):
         return 0.0
     return round(log_slope([float(other.batch) for other in series], [other.lr or 0.0 for other in series]), 6)
+
+
+def common_rates(arms: Sequence[Arm]) -> dict[Total, float | None] | None:
+    """Return the learning rate by total batch size; None if it differs between the settings."""
+    rates = {arm.batch: arm.lr for arm in arms}
+    return rates if all(rates[arm.batch] == arm.lr for arm in arms) else None
 
 
 def linear_theory(arm: Arm, arms: Sequence[Arm]) -> float:
@@ -356,14 +362,13 @@ def batch_table(arms: Sequence[Arm]) -> PaperTable:
     columns = _setting_columns(arms)
     columns["total", "batch"] = [[str(arm.batch)] for arm in arms]
     columns["learning", "rate"] = [[f"{arm.lr:.3g}"] for arm in arms]
-    columns |= _column(arms, ("regulariser", "D-SGD"), "regulariser", digits)
-    columns |= _column(arms, ("regulariser", "centralized"), CENTRALIZED_REGULARISER, digits)
+    for model, name in (("D-SGD", "regulariser"), ("centralized", CENTRALIZED_REGULARISER)):
+        columns |= _column(arms, ("regulariser of", model), name, lambda value: digits(replace(value, lo=None)))
     columns |= _column(arms, ("D-SGD's sharpness", f"over {reference_label(arms)}"), RATIO, hundredths)
     columns |= _column(arms, ("explained by", "the SAM twin"), [*map(_share_name, arms)], percent)
     columns["D-SGD's", "test result"] = [[_test_result(arm)] for arm in arms]
-    for head, cells in columns.items():
-        columns[head] = [lines[:1] if head[0] == "regulariser" else [" ".join(lines)] for lines in cells]
-    return _by_arm(columns, BATCH_CAPTION)
+    on_one_line = {head: [[" ".join(lines)] for lines in cells] for head, cells in columns.items()}
+    return _by_arm(on_one_line, BATCH_CAPTION)
 
 
 def _setting_columns(arms: Sequence[Arm]) -> Columns:

@@ -403,17 +403,14 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     texts: dict[str, list[str]] = {}
     for (name, text), where in said.items():
         texts.setdefault(name, []).append(text if len(where) == len(plans) else f"{text} (For {'; '.join(where)}.)")
-    every, first = [*arms.values()], next(iter(plans.values()))
-    rates = {arm.lr for arm in every}
-    is_constant = all(isinstance(plan.run.learning_rate, Constant) for plan in plans.values())
-    rate = f" {'Learning' if is_constant else 'Peak learning'} rate: {every[0].lr:g}." * (len(rates) == 1)
+    every = [*arms.values()]
     sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
     scaling = None
     if has_batches(every):
         scaling = scaling_of(every, folder / SCALING_PDF if folder else None)
     return Found(
         " ".join([answer_of(every), *texts.get(WEIGHTED_LOSS, ())]),
-        f"{setting_line(plan.first for plan in plans.values())}{rate} {_seeds(first)} {brackets_of(every)}",
+        _setting(plans, every),
         {name: " ".join(sentences) for name, sentences in texts.items() if name},
         arms,
         every[0].values.get("power") if len(plans) == 1 else None,
@@ -426,6 +423,16 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         Results(trained, recorded) if folder else None,
         scaling=scaling,
     )
+
+
+def _setting(plans: Plans, arms: Sequence[Arm]) -> str:
+    """Say what was trained and measured, and what the confidence intervals cover."""
+    sentences = [setting_line(plan.first for plan in plans.values())]
+    if len({arm.lr for arm in arms}) == 1:
+        is_constant = all(isinstance(plan.run.learning_rate, Constant) for plan in plans.values())
+        label = "Learning rate" if is_constant else "Peak learning rate"
+        sentences.append(f"{label}: {arms[0].lr:g}.")
+    return " ".join([*sentences, _seeds(next(iter(plans.values()))), brackets_of(arms)])
 
 
 def _seeds(plan: Plan) -> str:

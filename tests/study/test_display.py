@@ -191,7 +191,7 @@ def test_an_equivalence_displays_and_leads_on_in_python(found):
     assert len(repr(found.arms[32])) < 2500
     assert type(found.figure) is figures.Figure
     assert len(repr(found.figure)) < 120
-    assert found._repr_html_().count("<img ") == 3
+    assert found._repr_html_().count("<img ") == 4
     assert found.figure._repr_svg_().startswith("<svg")
     assert not re.search(r"--[a-z]", repr(found) + found._repr_html_())
     assert "next:   dsgd landscape" in found_module.in_text(found.summary())
@@ -206,6 +206,7 @@ def test_an_equivalence_displays_and_leads_on_in_python(found):
 def test_all_plots_of_an_equivalence_take_axes(found):
     plots = [
         (5, found.plot),
+        (2, found.plot_scaling),
         (4, found.plot_curves),
         (2, found.plot_comparison),
         (3, lambda **ax: dsgd.plot_landscapes(found, batch=32, points=3, **ax)),
@@ -224,7 +225,8 @@ def test_each_colour_and_marker_of_an_equivalence_has_one_meaning(found):
     for axes in found.plot().axes:
         for line, label in zip(*axes.get_legend_handles_labels(), strict=True):
             for look in {line.get_color(), line.get_marker()} - {figures.INK, "None"}:
-                assert meanings.setdefault(look, label) == label
+                model = label.partition(", exponent")[0]
+                assert meanings.setdefault(look, model) == model
 
 
 @pytest.mark.thorough

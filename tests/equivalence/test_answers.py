@@ -230,7 +230,7 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
     arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
-    (*_, of_sam, _, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
+    (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
     assert re.match(r"The SAM twin matches .* size 16 \(100 % .* clearly misses it at batch size 64 \(-44 %", of_sam)
     assert last == "All seeds diverged at batch size 256."
     assert "(learning rate fixed at 0.5), divergence leaves no exponent: repeat without batch size 256." in answer_of(

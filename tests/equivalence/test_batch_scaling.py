@@ -66,9 +66,9 @@ def test_only_linear_scaling_confirms_or_contradicts_the_claim(rates, regularise
     regulariser = sentences_of(answer)[0]
     (claim,) = (sentence for sentence in sentences_of(answer) if "Zhu" in sentence)
     assert re.search(trend, regulariser), regulariser
-    assert claim.startswith(f"This {verdict} Zhu et al.'s claim")
+    assert re.match(f"(This|Under their protocol this) {verdict} Zhu et al.'s claim", claim)
     assert ("--rate scaled" in claim) == (verdict == "does not test")
-    assert ("may come from the learning rate" in answer) == (rates != FIXED)
+    assert ("the learning rate alone may cause" in answer) == (rates != FIXED)
 
 
 def test_other_steps_than_plain_sgds_do_not_test_the_claim():
@@ -76,10 +76,8 @@ def test_other_steps_than_plain_sgds_do_not_test_the_claim():
     assert re.search("This does not test Zhu .* about plain SGD", answer_of(arms))
 
 
-def test_a_contradiction_says_if_the_larger_batch_has_converged_further():
-    smaller, _ = series(SCALED, (2, 1))
-    _, larger = series(SCALED, (2, 1), trained=(0.05, 0.3))
-    assert re.search("this contradicts .* but larger batches also converged further", answer_of([smaller, larger]))
+def test_a_contradiction_names_the_other_possible_cause():
+    assert re.search("this contradicts .* have only converged further", answer_of(series(SCALED, (2, 1))))
 
 
 def test_a_distance_that_has_overflowed_is_left_out():
@@ -132,7 +130,7 @@ def test_the_figure_has_both_regularisers_and_the_flattening_on_logarithmic_axes
     drawing = draw_figure(series(SCALED, (1, 4), sharp=(1.0, 0.5)), panels=SCALING_PANELS)
     regularisers, flattening = (axes for axes in drawing.axes if axes.lines)
     assert {scale for axes in (regularisers, flattening) for scale in (axes.get_xscale(), axes.get_yscale())} == {"log"}
-    own, centralized, _ = (line.get_ydata() for line in regularisers.lines)
+    own, _, centralized, *_ = (line.get_ydata() for line in regularisers.lines)
     assert (own, centralized) == (pytest.approx([0.1, 0.4], rel=0.01), pytest.approx([0.1 / 64, 0.4 / 256]))
     assert (flattening.lines[0].get_ydata(), flattening.yaxis_inverted()) == (pytest.approx([1.0, 0.5]), True)
     assert [label.get_text() for label in flattening.get_xticklabels()] == ["16\nlr 0.1", "64\nlr 0.4"]
@@ -183,6 +181,9 @@ def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
     stored = json.loads(Path(tmp_path, "equivalence.json").read_text("utf-8"))
     assert re.search(r"\n16 +0.2 .*\n32 +0.4 ", stored["batch_table"])
     assert (stored["batch_table"] in str(found), str(found).count("The SAM twin is one model")) == (True, 1)
+
+    assert "One seed decides nothing: start with --seeds 5." in found.notes
+    assert found.setting.endswith("Sharpness intervals omit the sampling of 16 examples.")
 
     alone = dsgd.equivalence(run, **QUICK, out=tmp_path)
     assert not [*tmp_path.glob("scaling.*")]

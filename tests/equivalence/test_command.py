@@ -197,7 +197,7 @@ def test_the_demo_finds_a_flatter_model_that_sam_explains(dsgd_command):
     (line,) = re.findall(r"\ndemo:.*\n\t\$\(BIN\)/dsgd (.*)", (ROOT / "Makefile").read_text("utf-8"))
     shutil.copytree(ROOT / "docs" / "examples", "docs/examples")
     status, out, _ = dsgd_command(*line.split())
-    assert ("SAM baseline" in out, len(out.splitlines()) <= 42, max(map(len, out.splitlines())) <= 100) == (True,) * 3
+    assert ("SAM baseline" in out, len(out.splitlines()) <= 40, max(map(len, out.splitlines())) <= 100) == (True,) * 3
     assert status == 0
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
     assert re.search(r"final model is [45]\d % .* less sharp.* SAM twin reproduces (9|10)\d %", " ".join(out.split()))

@@ -10,7 +10,7 @@ import pytest
 from scipy import stats
 
 from dsgd.statistics import Interval, t_interval
-from dsgd.study.equivalence.answer import answer_of, sentences_of
+from dsgd.study.equivalence.answer import answer_of, further_findings, sentences_of
 from dsgd.study.equivalence.findings import excludes
 from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
 from dsgd.study.equivalence.notes import notes_of
@@ -182,10 +182,10 @@ def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
     assert "Diverged runs are not counted" in answer_of([half])
 
 
-def test_batch_sizes_that_differ_get_their_own_clauses():
-    answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{}], [64, 512]))
-    assert "+0.0 ± 0.2 points at batch size 64 and +4.0 ± 0.2 points at batch size 512" in answer
-    assert re.search(r"flattening weakens \(from 0.50 .* to 0.75 ", answer)
+def test_settings_that_differ_get_their_own_clauses():
+    answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{"n": 4}, {"n": 8}], [64]))
+    assert "+0.0 ± 0.2 points for n=4 and +4.0 ± 0.2 points for n=8" in answer
+    assert re.search(r"flatter for n=4 \(ratio 0.50 .* for n=8 \(ratio 0.75 ", answer)
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,8 @@ def test_a_rival_that_wins_is_named_with_its_setting_and_lead():
 
 def test_the_advised_seeds_are_those_of_the_named_batch_size():
     arms = [replace(gaining(0.0), seeds_needed={"generalisation": total}) for total in (100, 20)]
-    assert answer_of(in_sweep(arms, [{}], [32, 512])).endswith("the test result at batch size 512 (--seeds 20).")
+    (advice,) = further_findings(in_sweep(arms, [{}], [32, 512]))
+    assert advice.endswith("the test result at batch size 512 (--seeds 20).")
 
 
 @pytest.mark.parametrize(
@@ -291,7 +292,7 @@ def with_exponents(arms, random):
 
 
 @pytest.mark.slow
-def test_every_answer_has_few_short_sentences_and_counts_no_settings():
+def test_every_answer_has_at_most_four_short_sentences_and_counts_no_settings():
     random = Random(0)
     pools = [
         [random_arm(random, seeds, classes) for _ in range(20)] for seeds in (1, 2, 5) for classes in (True, False)
@@ -307,8 +308,8 @@ def test_every_answer_has_few_short_sentences_and_counts_no_settings():
         arms = with_exponents(arms, random) if len(batches) > 1 else arms
         answer = answer_of(arms)
         sentences = sentences_of(answer)
-        assert len(sentences) <= 4 + (len(arms) > 1) + 4 * (len(batches) > 1), answer
-        assert not re.search(r"(\d|none) of \d+ (?!seeds)", answer), answer
+        assert len(sentences) <= 4, answer
+        assert not re.search(r"(\d|none) of \d+ (?!seeds)", " ".join([answer, *further_findings(arms)])), answer
         words = [re.sub(r" \[.*?\]| ± \S+", "", sentence).split() for sentence in sentences]
         assert max(map(len, words)) <= 25, answer
         assert not re.search(r";|  | [,.]|,,|None|nan|minim|generalis", answer), answer

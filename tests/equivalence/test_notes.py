@@ -16,6 +16,7 @@ def found_with(notes):
 def test_the_text_ends_with_notes_only_if_there_are_some():
     without = repr(found_with([]))
     assert without.endswith(BREAKS_NONE)
+    assert repr(found_with(["one"])) == f"{without}\n\nNote: one"
     assert repr(found_with(["one", "two"])) == f"{without}\n\nNotes:\n- one\n- two"
 
 

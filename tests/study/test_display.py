@@ -225,8 +225,7 @@ def test_each_colour_and_marker_of_an_equivalence_has_one_meaning(found):
     for axes in found.plot().axes:
         for line, label in zip(*axes.get_legend_handles_labels(), strict=True):
             for look in {line.get_color(), line.get_marker()} - {figures.INK, "None"}:
-                model = label.partition(", exponent")[0]
-                assert meanings.setdefault(look, model) == model
+                assert meanings.setdefault(look, label) == label
 
 
 @pytest.mark.thorough

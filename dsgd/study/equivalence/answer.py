@@ -1,7 +1,8 @@
-"""Put the findings into short sentences: test result, sharpness, SAM, the best rival, and what is open.
+"""Put the findings into at most four short sentences: test result, sharpness, SAM, the best rival, and what is open.
 
 Each topic offers clauses from the most detailed to the briefest, and the first one that fits is used. Every difference
 is D-SGD's value minus the other model's. With several batch sizes, the answer begins with those of `batch_scaling`.
+Findings for which the four sentences have no room become notes.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.batch_scaling import no_exponent, rate_caveat, scaling_topics
+from dsgd.study.equivalence.batch_scaling import no_exponent, scaling_topics
 from dsgd.study.equivalence.clauses import (
     IN_THE_TABLE,
     first_short,
@@ -73,6 +74,7 @@ from dsgd.study.equivalence.tables import (
 
 QUESTION = "Is D-SGD more accurate or flatter than centralized training, and does SAM explain the difference?"
 BATCH_QUESTION = "Does D-SGD's sharpness regulariser decrease as the total batch size grows?"
+MOST_SENTENCES = 4
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
@@ -92,12 +94,21 @@ Place = Callable[[Sequence[Arm]], str]  # names some of the arms
 
 def answer_of(arms: Sequence[Arm]) -> str:
     """Return the answer about arms that have been `compared`."""
+    return " ".join(_sentences(arms)[:MOST_SENTENCES])
+
+
+def further_findings(arms: Sequence[Arm]) -> list[str]:
+    """Return the sentences for which the answer has no room."""
+    return _sentences(arms)[MOST_SENTENCES:]
+
+
+def _sentences(arms: Sequence[Arm]) -> list[str]:
     trained = [arm for arm in arms if arm.seeds]
     if not trained:
-        return "No answer: the runs diverged. Lower the learning rate."
+        return ["No answer: the runs diverged.", "Lower the learning rate."]
     topics = _of_one(arms[0]) if len(arms) == 1 else _of_several(trained, arms)
     sentences = [first_short(clauses) for clauses in topics if clauses]
-    return " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences)
+    return [f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences]
 
 
 def _of_one(arm: Arm) -> list[list[str]]:
@@ -112,14 +123,14 @@ def _of_one(arm: Arm) -> list[list[str]]:
 
 
 def _of_several(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[list[str]]:
-    test_results, sam_shares = _test_results(trained, arms), _sam_shares(trained, arms)
+    """Return the topics, the most important first. With batch sizes, the short table has the test results."""
     if any(value_of(arm, "power").n for arm in arms):
-        topics = [*scaling_topics(arms), rate_caveat(arms), sam_shares, test_results]
+        topics = [*scaling_topics(arms), _failures(trained, arms)]
     elif has_batches(arms):
-        topics = [no_exponent(arms), rate_caveat(arms), _sharpnesses(trained, arms), sam_shares, test_results]
+        topics = [no_exponent(arms), _sharpnesses(trained, arms), _failures(trained, arms)]
     else:
-        topics = [test_results, _sharpnesses(trained, arms), sam_shares]
-    return [*topics, _rivals(trained, arms), _limits(arms)]
+        topics = [_test_results(trained, arms), _sharpnesses(trained, arms)]
+    return [*topics, _sam_shares(trained, arms), _limits(arms), _rivals(trained, arms)]
 
 
 def sentences_of(answer: str) -> list[str]:
@@ -274,9 +285,8 @@ def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     """Compare the test results of several arms at the same learning rate."""
     reference = common_reference(arms)
     against = f"against {reference} at the same rate"
-    if failed := [arm for arm in trained if arm.generalisation in FAILURES]:
-        groups = grouped(failed, lambda arm: f"{who_failed(arm.generalisation, arm)} failed to train")
-        return [outcomes(groups, arms), "training failed in some settings (see the table)"]
+    if failed := _failures(trained, arms):
+        return failed
     in_table = f"{against}, D-SGD's test result {IN_THE_TABLE}"
     if len({*map(has_accuracy, trained)}) > 1:
         return [in_table]
@@ -293,6 +303,14 @@ def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     if measure == "loss":
         return [f"{subject} {outcomes(relations, arms, lambda arm: _score(arm, reference_of(arm)))}", named, in_table]
     return [f"{against}, D-SGD scores {scores} on test data", named, in_table]
+
+
+def _failures(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
+    failed = [arm for arm in trained if arm.generalisation in FAILURES]
+    if not failed:
+        return []
+    groups = grouped(failed, lambda arm: f"{who_failed(arm.generalisation, arm)} failed to train")
+    return [outcomes(groups, arms), "training failed in some settings (see the table)"]
 
 
 def _fits_less(arm: Arm) -> bool:

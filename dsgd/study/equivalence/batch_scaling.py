@@ -12,7 +12,7 @@ from itertools import pairwise
 from dsgd.study.equivalence.clauses import IN_THE_TABLE, grouped, is_short, numbered, outcomes
 from dsgd.study.equivalence.comparison import BOTH_FAILED, DSGD_FAILED, RATIO, SHARPNESS_MARGIN, is_within
 from dsgd.study.equivalence.final_models import ratio_change
-from dsgd.study.equivalence.findings import CENTRALIZED_POWER, DSGD, Arm, change_of, value_of
+from dsgd.study.equivalence.findings import CENTRALIZED_POWER, Arm, change_of, value_of
 from dsgd.study.equivalence.tables import (
     batches_of,
     common_rates,
@@ -24,13 +24,11 @@ from dsgd.study.equivalence.tables import (
 )
 
 LEAST_EXPONENT = -0.1  # an interval that contains 0 and stays above this shows no decrease
-FURTHER = 0.5  # a model with a smaller fraction of another's training loss has converged further
 GROWS, STAYS, SHRINKS, DIPS = "grows", "does not shrink", "shrinks", "shrinks only between some sizes"
 UNCLEAR = "may rise or fall"
 VERDICTS = {GROWS: "confirms", STAYS: "confirms", SHRINKS: "contradicts", DIPS: "partly contradicts"}
 UNTESTED, OPEN = "does not test", "does not decide"
 CLAIM = "Zhu et al.'s claim that D-SGD's regulariser does not decrease"
-RATE_MAY_CAUSE = "any difference between these batch sizes may come from the learning rate: compare with --rate fixed"
 
 
 def scaling_topics(arms: Sequence[Arm]) -> list[list[str]]:
@@ -38,11 +36,6 @@ def scaling_topics(arms: Sequence[Arm]) -> list[list[str]]:
     # The first arm of a setting stands for it: all of its arms have the same exponents.
     firsts = [series[0] for series in grouped(arms, setting_of).values()]
     return [*_regularisers(firsts, arms), _claim(firsts, arms), _flattening(firsts, arms)]
-
-
-def rate_caveat(arms: Sequence[Arm]) -> list[str]:
-    """Warn if the learning rate changes with the batch size."""
-    return [RATE_MAY_CAUSE] if _rate_varies(arms) else []
 
 
 def no_exponent(arms: Sequence[Arm]) -> list[str]:
@@ -125,19 +118,13 @@ def _claim(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
         return [f"this {verdict} {CLAIM}, which is about plain SGD (optimizer=sgd, without momentum)"]
     if verdict == UNTESTED:
         return [f"this {verdict} {CLAIM}, because they scale the learning rate linearly (--rate scaled)"]
-    if verdict == VERDICTS[SHRINKS] and any(_converges_further(batches_of(arm, arms)) for arm in firsts):
-        return [f"under their protocol this {verdict} {CLAIM}, but larger batches also converged further"]
+    if verdict == VERDICTS[SHRINKS]:
+        return [f"under their protocol this {verdict} {CLAIM}, unless larger batches have only converged further"]
     return [f"this {verdict} {CLAIM}, under their protocol of linear learning-rate scaling"]
 
 
 def _scales_linearly(arm: Arm, arms: Sequence[Arm]) -> bool:
     return math.isclose(rate_exponent(arm, arms), 1.0)
-
-
-def _converges_further(series: Sequence[Arm]) -> bool:
-    """True if the largest batch size ends with a far lower training loss, which alone lowers both regularisers."""
-    change = ratio_change(series[0], series[-1], f"train_loss_{DSGD}").estimate
-    return change is not None and change < FURTHER
 
 
 def _verdict(series: Sequence[Arm]) -> str:
@@ -157,7 +144,8 @@ def _flattening(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     trends = [outcomes(groups, firsts), IN_THE_TABLE]
     if all(value_of(arm, RATIO).n for arm in arms):
         trends.insert(0, outcomes(groups, firsts, ratios))
-    return [f"D-SGD's flattening{scale_of(arms)} {trend}" for trend in trends]
+    caveat = ", and the learning rate alone may cause all these results" if _rate_varies(arms) else ""
+    return [f"D-SGD's flattening{scale_of(arms)} {trend}{caveat}" for trend in trends]
 
 
 def _flattening_trend(series: Sequence[Arm]) -> str:

@@ -221,9 +221,10 @@ def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, series in enumerate(grouped(arms, setting_of).values()):
         first = series[0]
         for colour, (label, (name, power)) in enumerate(REGULARISERS.items()):
-            if value_of(first, power).n and not first.settings:  # a sweep's legend has no room for it
-                label += f", exponent {hundredths(value_of(first, power))}"
             _curve(axes, _over_batches(series, name), _setting_style(colour, label, first, place))
+            if value_of(first, power).n and not first.settings:  # a sweep's legend has no room for it
+                measured = hundredths(value_of(first, power)).replace("-", "−")
+                axes.plot([], [], color=INK, linestyle="", label=f"exponent {measured}")
         if points := _over_batches(series, "regulariser"):
             smallest, exponent = min(points), linear_theory(first, arms)
             (start,) = floats([points[smallest].mean.estimate])

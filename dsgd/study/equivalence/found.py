@@ -47,7 +47,6 @@ KEYWORDS = {
     "--seeds ": "seeds=",
     "=average_second_moments": '="average_second_moments"',
     "--rate scaled": 'rate="scaled"',
-    "--rate fixed": 'rate="fixed"',
     "--points": "points=",
     "--examples": "examples=",
     "--lr-factors": "lr_factors=",
@@ -68,7 +67,7 @@ class Found:
     Printing it shows the answer, the main numbers and the broken assumptions.
 
     Attributes:
-        answer: The answer in a few sentences; at most four for one setting and batch size.
+        answer: The answer in at most four sentences.
         setting: One line that names the dataset, model, graph, n and steps.
         assumptions: The theorem's assumptions that the run breaks, by name, each with an explanation.
         arms: An `Arm` for each total batch size. In a sweep, each key is a `Key` of the swept settings, followed by
@@ -332,7 +331,6 @@ class Found:
 def _wrapped(sentence: str) -> str:
     """Break a sentence into lines, but not between a number and its unit or interval."""
     glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
-    glued = glued.replace("--rate ", f"--rate{NO_BREAK}")
     return fill(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ").replace(NO_BREAK, " ")
 
 
@@ -364,7 +362,10 @@ def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
     parts = [answer, summary["batch_table"]] if "batch_table" in summary else [answer]
     parts += [f"{SAM_TWIN}\n{fill(summary['setting'], WIDTH)}", overview_in(summary)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
-    parts += [listed("Notes", summary["notes"])] if summary["notes"] else []
+    if len(summary["notes"]) == 1:
+        parts.append(fill(f"Note: {summary['notes'][0]}", WIDTH, subsequent_indent="  "))
+    elif summary["notes"]:
+        parts.append(listed("Notes", summary["notes"]))
     lines = next_lines(calls)
     if folder := summary["folder"]:
         lines.insert(0, f"report: {Path(folder, 'report.html')}")

@@ -22,7 +22,7 @@ from dsgd.storage.run_state import state_of
 from dsgd.study.analysis.keys import Key, hashable
 from dsgd.study.analysis.loading import EQUIVALENCE
 from dsgd.study.analysis.results import Results
-from dsgd.study.equivalence.answer import answer_of
+from dsgd.study.equivalence.answer import answer_of, further_findings
 from dsgd.study.equivalence.assumptions import WEIGHTED_LOSS, broken
 from dsgd.study.equivalence.comparison_figure import comparison_of
 from dsgd.study.equivalence.cost import Cost, cost_of, timings_of
@@ -416,7 +416,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         every[0].values.get("power") if len(plans) == 1 else None,
         table_of(every)[0],
         figure_of(every, folder and folder / PDF),
-        texts.get("", []),
+        [*further_findings(every), *texts.get("", [])],
         folder,
         curves_of(every, sampled),
         comparison_of(every, folder and folder / COMPARISON_PDF),
@@ -432,11 +432,12 @@ def _setting(plans: Plans, arms: Sequence[Arm]) -> str:
         is_constant = all(isinstance(plan.run.learning_rate, Constant) for plan in plans.values())
         label = "Learning rate" if is_constant else "Peak learning rate"
         sentences.append(f"{label}: {arms[0].lr:g}.")
-    return " ".join([*sentences, _seeds(next(iter(plans.values()))), brackets_of(arms)])
+    plan = next(iter(plans.values()))
+    data = plan.first.task.data.load()
+    sampling = f"Sharpness intervals omit the sampling of {min(plan.examples, len(data.train)):,} examples."
+    return " ".join([*sentences, _seeds(plan), f"Test examples: {len(data.test):,}.", brackets_of(arms), sampling])
 
 
 def _seeds(plan: Plan) -> str:
     first, last = plan.run.seed, plan.run.seed + plan.seeds - 1
-    seeds = f"Seeds: {first} to {last}" if plan.seeds > 1 else f"Seed: {first}"
-    tested = len(plan.first.task.data.load().test)
-    return f"{seeds}. Sharpness is measured on up to {plan.examples} training examples. Test examples: {tested:,}."
+    return f"Seeds: {first} to {last}." if plan.seeds > 1 else f"Seed: {first}."

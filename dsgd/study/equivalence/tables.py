@@ -41,14 +41,14 @@ ACCURACY_CAPTION = (
 )
 BRACKETS = "Brackets are 95 % confidence intervals over seeds."
 BOTH_ERRORS = "Brackets and ± are 95 % confidence intervals over seeds, for test differences also over test examples."
-FIXED_SAMPLE = "Those of sharpness and regularisers leave out the sampling of training examples."
 CAPTION = (
     "The gradient difference G_D − g is D-SGD's mean gradient minus the gradient at the averaged model. Twins are "
     "single models trained on the replicas' mini-batches. The fair twin, the theorem's control, is D-SGD with exact "
     "averaging, which for plain SGD is centralized training. The SAM twin also perturbs its weights with the replicas' "
     "covariance; the SAM baseline knows only the spectrum of the graph. Sharpness is the largest Hessian eigenvalue, "
-    "at the end of training{scale}. {when}, that of the training loss is compared with the stability "
-    "threshold. No twin can follow D-SGD's mini-batch noise, so distances between models say less than the sharpness."
+    "at the end of training{scale}, on a sample whose error the intervals omit. {when}, that of the training loss is "
+    "compared with the stability threshold. No twin can follow D-SGD's mini-batch noise, so distances between models "
+    "say less than the sharpness."
 )
 MODELS = {BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
 THE_FAIR_TWIN = "the fair twin"
@@ -161,7 +161,7 @@ def scale_of(arms: Sequence[Arm]) -> str:
 
 def brackets_of(arms: Sequence[Arm]) -> str:
     """Say what the confidence intervals cover."""
-    return f"{BOTH_ERRORS if arms[0].test_examples else BRACKETS} {FIXED_SAMPLE}"
+    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:

@@ -11,7 +11,7 @@ from dsgd.backends.local import LocalBackend
 from dsgd.config import load
 from dsgd.storage.run_folder import read_ensemble, read_history
 from tests.helpers.driven import BRIEFLY, KEPT, STRUCK, TO_PLACE, Driven
-from tests.helpers.hosts import PATIENT, Cluster, hosts, why_none
+from tests.helpers.hosts import LOCKED, PATIENT, Cluster, hosts, why_none
 from tests.helpers.lab import Lab, check_script, check_stale_data
 from tests.helpers.ray_forks import worker_server
 from tests.helpers.rows import near
@@ -232,9 +232,13 @@ def test_an_open_cluster_of_a_network_is_refused(open_cluster):
 
 
 @pytest.mark.thorough
-def test_an_open_cluster_of_a_network_is_taken_if_that_is_accepted(open_cluster):
+@pytest.mark.parametrize("user_has", ["no token", "a token file", "token mode"])
+def test_an_open_cluster_of_a_network_is_taken_if_that_is_accepted(open_cluster, user_has, tmp_path):
+    if user_has != "no token":
+        (tmp_path / "token").write_text("0" * 64)
+    token = {"RAY_AUTH_TOKEN_PATH": str(tmp_path / "token")} | (LOCKED if user_has == "token mode" else {})
     words = f"backend.address={open_cluster.address}", "backend.insecure_cluster=true"
-    status, said = command(open_cluster.head, *words, env=PATIENT)
+    status, said = command(open_cluster.head, *words, env=PATIENT | token)
     assert status == 0, said
 
 

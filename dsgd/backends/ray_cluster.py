@@ -82,7 +82,7 @@ def connected(
             yield
             return
         # Ray up to 2.58 asks for no token by default, not even for a local cluster.
-        if address == "local" or has_token():
+        if address == "local":
             os.environ.setdefault(MODE, "token")
         # Once the environment is restored, so that the program's own `ray.init` agrees with the processes it starts.
         afterwards.callback(_reload_settings)
@@ -183,6 +183,10 @@ def _connect(address: str, insecure: bool, cpus: float, options: Mapping[str, An
     # Ray sends the project as it connects, so the cluster is checked first.
     found = _find_cluster() if address == "auto" else address
     locked = check_lock(found, insecure, address)
+    if locked:
+        os.environ.setdefault(MODE, "token")
+    else:  # an open cluster's actors send no token, and a driver that asks them for one would lose them all
+        os.environ[MODE] = "disabled"
     _reload_settings()
     try:
         ray.init(address=address, log_to_driver=False, logging_level=logging.ERROR, **options)
@@ -319,16 +323,17 @@ def keep_token_private(make: bool = False) -> None:
 
 @contextmanager
 def settings(wanted: dict[str, str]) -> Iterator[None]:
-    """Set environment variables that the user has not set; afterwards remove them and those that Ray added."""
-    before = set(os.environ)
+    """Set environment variables that the user has not set; afterwards restore them and all of Ray's."""
+    before = dict(os.environ)
     for name, value in wanted.items():
         os.environ.setdefault(name, value)
     try:
         yield
     finally:
-        for name in set(os.environ) - before:
+        for name in os.environ.keys() - before.keys():
             if name in wanted or name.startswith("RAY_"):
                 del os.environ[name]
+        os.environ.update({name: value for name, value in before.items() if name.startswith("RAY_")})
 
 
 def _token_file() -> Path:

@@ -43,7 +43,7 @@ def test_local_workers_have_normal_priority_unless_the_user_lowers_it(home, monk
     assert os.environ.get(name) == given
 
 
-@pytest.mark.parametrize("address", ["local", "127.0.0.1:6379"])
+@pytest.mark.parametrize("address", ["local", "127.0.0.1:6379", "open:6379"])
 @pytest.mark.parametrize(("given", "expected"), [(None, "token"), ("token", "token"), ("disabled", "disabled")])
 def test_an_imported_ray_uses_the_token_for_each_connection_and_no_longer(home, monkeypatch, address, given, expected):
     """The modes are read before `ray.init`, whose own default depends on the version of Ray."""
@@ -57,11 +57,13 @@ def test_an_imported_ray_uses_the_token_for_each_connection_and_no_longer(home, 
     at_init = []
     monkeypatch.setattr("ray.is_initialized", lambda: False)
     monkeypatch.setattr("ray.init", lambda **_: at_init.append(modes()))
-    monkeypatch.setattr(ray_cluster, "check_lock", lambda *_: True)
+    monkeypatch.setattr(ray_cluster, "check_lock", lambda *_: address != "open:6379")
     monkeypatch.setattr(ray_cluster, "_disconnect", lambda: None)
     keep_token_private(make=address != "local")
     if given:
         monkeypatch.setenv(MODE, given)
+    if address == "open:6379":
+        expected = "disabled"
     for _ in range(2):
         with ray_cluster.connected(address):
             assert at_init.pop() == (expected, expected)

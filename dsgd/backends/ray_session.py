@@ -64,4 +64,6 @@ def _prepare(session: Session, address: str, send: bool | Sequence[str], runtime
         return
     given = dict(ray.get_runtime_context().runtime_env) if is_users else {**job_runtime_env(), **runtime_env}
     ray_sends = bool(given.get("working_dir")) or uses_uv_hook()
-    session.shipment = session.shipment or Shipment(False if ray_sends else send, OWN_INIT if is_users else "")
+    if session.shipment is None:
+        obstacle = OWN_INIT if is_users else ""
+        session.shipment = Shipment(False if ray_sends else send, obstacle, given.get("excludes") or ())

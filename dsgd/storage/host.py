@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import subprocess
 import sys
@@ -46,6 +47,18 @@ def git_commit() -> str | None:
     if head is None or changed is None:
         return None
     return f"{head}-dirty" if changed else head
+
+
+def git_ignore_files(top: Path) -> list[Path]:
+    """Return the user's global ignore file, and `info/exclude` of the repository in `top`. They need not exist."""
+    git = ["git", "-C", str(top)]
+    of_user = _answered([*git, "config", "--path", "core.excludesFile"])
+    if of_user is None:
+        of_user = os.path.join(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git", "ignore")
+    of_repository = _answered([*git, "rev-parse", "--git-path", "info/exclude"])  # a worktree keeps it elsewhere
+    if of_repository is None:
+        of_repository = ".git/info/exclude"
+    return [top / of_user, top / of_repository]
 
 
 def _answered(command: list[str]) -> str | None:

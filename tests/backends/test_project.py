@@ -3,7 +3,9 @@
 import json
 import os
 import shutil
+import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -13,12 +15,13 @@ import yaml
 from torch.utils.data import Dataset
 
 import dsgd
-from dsgd.backends import LocalBackend, RayBackend, data_check, ray_actors
+from dsgd.backends import LocalBackend, RayBackend, data_check, ray_actors, ray_session
 from dsgd.backends.data_check import DataChecks, OtherData, check_data
 from dsgd.backends.project import shipment
 from dsgd.backends.project.location import COPY, LISTING, pack, unpack, working_in
 from dsgd.backends.project.shipment import Shipment
 from dsgd.backends.ray_job import JOB_CONFIG
+from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
 from dsgd.data import from_torch
 
@@ -69,11 +72,13 @@ def project(tmp_path, monkeypatch):
     for name, target in links.items():
         (root / name).symlink_to(target)
     monkeypatch.chdir(root)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "settings"))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "gitconfig"))
     return root
 
 
-def sent(run, send=True):
-    files = Shipment(send)
+def sent(run, send=True, excludes=()):
+    files = Shipment(send, excludes=excludes)
     files.add([run])
     if files.archive is None:
         return None
@@ -107,7 +112,7 @@ def test_the_files_that_are_sent(attributes, send, more, capsys):
     assert sent(lazy_run(**attributes), send) == sorted([*SENT, *DATA, *more])
     err = capsys.readouterr().err
     assert f"sending {9 + len(more)} files of {Path.cwd()} to the cluster" in err
-    assert "lab/my_local.py" in err.partition("because of .gitignore: ")[2]
+    assert "lab/my_local.py" in err.partition("because git ignores them: ")[2]
 
 
 @pytest.mark.parametrize("pattern", [".env", "away", "env", "out", "missing", "../outside/a.py"])
@@ -151,6 +156,70 @@ def test_the_gitignore_of_an_enclosing_repository_counts(project):
     assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
     (project.parent / ".gitignore").write_text("project/\na.yaml")
     assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
+
+
+def write(name, text):
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_text(text)
+
+
+@pytest.mark.parametrize("has_git", [True, False])
+@pytest.mark.parametrize("file", [".git/info/exclude", "../settings/git/ignore"])
+def test_gits_own_ignore_files_count_like_a_gitignore(file, has_git, monkeypatch, capsys):
+    if not has_git:
+        monkeypatch.setenv("PATH", "")
+    write(file, "conf/\nkeep_local.py\npyproject.toml")
+    assert sent(lazy_run()) == sorted([*SENT[1:-1], *DATA])  # lab/.gitignore overrules them
+    assert "pyproject.toml" in capsys.readouterr().err.partition("because git ignores them: ")[2]
+    assert "conf/a.yaml" in sent(lazy_run(), ["conf"])
+
+
+def test_the_files_that_git_ignores_in_a_worktree_stay_at_home(project):
+    def git(*words):
+        return subprocess.check_output(["git", "-c", "user.name=a", "-c", "user.email=a@b", *words], text=True)
+
+    git("init", "--quiet", "../main")
+    git("-C", "../main", "commit", "--allow-empty", "--message=first")
+    git("-C", "../main", "worktree", "add", "--quiet", "../branch")
+    Path("../branch/.git").rename(".git")
+    git("config", "--global", "core.excludesFile", str(project.parent / "my ignores"))
+    write("../my ignores", "*.yaml\n*.toml")
+    write("../main/.git/info/exclude", "link.py\n!*.toml")
+    ignored = git("check-ignore", *SENT).split()
+    assert ignored == ["conf/a.yaml", "link.py"]
+    assert sent(lazy_run()) == sorted({*SENT, *DATA} - {*ignored})
+
+
+@pytest.mark.parametrize(
+    ("excludes", "files", "withheld"),
+    [
+        (["*.yaml", "/data/labels.json"], {}, ["conf/a.yaml", "data/labels.json"]),
+        (["data/"], {}, [*DATA, "data/labels.json"]),
+        ([], {".rayignore": "\ufeff*.json\r\n# a comment\r\nconf\r\n"}, ["conf/a.yaml", "data/labels.json"]),
+        ([], {"lab/.rayignore": "/model.py\n*.yaml"}, ["lab/model.py", "link.py"]),
+        (["*.yaml"], {"conf/.rayignore": "!a.yaml"}, ["conf/a.yaml"]),
+    ],
+)
+def test_what_is_excluded_for_ray_is_not_sent_even_if_it_is_named(excludes, files, withheld):
+    for name, text in files.items():
+        write(name, text)
+    run = lazy_run(root="data", settings="conf/a.yaml")
+    assert sent(run, ["lab/k*"], excludes) == sorted({*SENT, *DATA, "data/labels.json"} - {*withheld})
+    with pytest.raises(BackendError, match=r"^backend\.send: .* excluded"):
+        sent(run, withheld[:1], excludes)
+
+
+@pytest.mark.parametrize("in_job", [False, True])
+def test_the_excludes_of_the_runtime_environment_reach_the_archive(monkeypatch, in_job):
+    runtime_env, session = {"excludes": ["conf"]}, Session()
+    if in_job:
+        monkeypatch.setenv(JOB_CONFIG, json.dumps({"runtime_env": runtime_env}))
+    monkeypatch.setattr("ray.is_initialized", lambda: False)
+    monkeypatch.setattr(ray_session, "connected", lambda *_: nullcontext())
+    ray_session.connect(session, [lazy_run()], "auto", False, 1, True, {} if in_job else runtime_env)
+    with ZipFile(session.shipment.archive) as archive:
+        assert json.loads(archive.read(LISTING))["files"] == sorted([*SENT[1:], *DATA])
+    session.shipment.close()
 
 
 def test_a_relative_path_that_cannot_be_sent_gets_a_note(capsys):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 
 from pathspec import GitIgnoreSpec
 
+from dsgd.storage.host import git_ignore_files
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_index import INDEX
 from dsgd.training.provenance.own_parts import OURS
@@ -53,21 +54,27 @@ def _is_general(folder: Path) -> bool:
 class Selection:
     """The files of the project in `root`, by their names relative to it.
 
+    A file that git ignores is sent if a run or the user names it. A file that is excluded for Ray is never sent.
+
+    Args:
+        excludes: The patterns under that key of Ray's runtime environment.
+
     Attributes:
-        ignored: The sources that a .gitignore has kept back one by one.
+        ignored: The sources that git's patterns have kept back one by one.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, excludes: Sequence[str] = ()) -> None:
         self.root = root
         self.ignored: list[str] = []
         self._ours = {Path(import_module(name).__path__[0]).resolve() for name in OURS}  # the nodes have their own
         self._barred: dict[Path, bool] = {root: False}
         self._patterns: dict[Path, GitIgnoreSpec] = {}
+        self._exclusions = {root.parent: _anchored(root, [*filter(_is_pattern, excludes)])}
         # The project may be a part of a repository, whose .gitignore counts too.
         self._top = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)
 
     def sources(self) -> Iterator[str]:
-        """Yield the Python files and small configuration files that no .gitignore names."""
+        """Yield the Python files and small configuration files that git does not ignore."""
         for path in self._walk(self.root, skips_ignored=True):
             if _is_source(path):
                 yield self._name(path)
@@ -116,18 +123,32 @@ class Selection:
         return any(map(self._is_ignored, self._lineage(Path(os.path.realpath(path)))))
 
     def is_barred(self, path: Path) -> bool:
-        """Return True if a path, or what it links to, is outside the project, hidden, or installed."""
+        """Return True if a path, or what it links to, is outside the project, hidden, excluded, or installed."""
         if path in self._barred:
             return self._barred[path]
         if path == path.parent:
             return True
-        barred = self.is_barred(path.parent) or path.name.startswith(".")
+        barred = self.is_barred(path.parent) or path.name.startswith(".") or self._is_excluded(path)
         if not barred and os.path.islink(path):
             barred = not os.path.exists(path) or self.is_barred(Path(os.path.realpath(path)))
         if not barred and os.path.isdir(path):
             barred = path in self._ours or _is_environment(path)
             self._barred[path] = barred
         return barred
+
+    def _is_excluded(self, path: Path) -> bool:
+        """Return True if `excludes`, or any .rayignore of the project, names a path."""
+        for folder, patterns in self._exclusions_in(path.parent):
+            ending = "/" if path.is_dir() else ""
+            if patterns.match_file(path.relative_to(folder).as_posix() + ending):
+                return True
+        return False
+
+    def _exclusions_in(self, folder: Path) -> list[tuple[Path, GitIgnoreSpec]]:
+        if folder not in self._exclusions:
+            inherited = self._exclusions_in(folder.parent)
+            self._exclusions[folder] = inherited + _anchored(folder, _read_patterns(folder / ".rayignore"))
+        return self._exclusions[folder]
 
     def _is_ignored(self, path: Path) -> bool:
         """Return True if the nearest .gitignore with a pattern for a path names it."""
@@ -142,9 +163,9 @@ class Selection:
 
     def _patterns_in(self, folder: Path) -> GitIgnoreSpec:
         if folder not in self._patterns:
-            file = folder / ".gitignore"
-            lines = file.read_text("utf-8-sig", errors="replace").splitlines() if file.is_file() else []
-            lines = [*filter(_is_pattern, lines)]
+            # Git's own files count like the first lines of the topmost .gitignore.
+            files = git_ignore_files(folder) if folder == self._top else []
+            lines = [line for file in (*files, folder / ".gitignore") for line in _read_patterns(file)]
             if folder in self.root.parents:  # a pattern for the whole project would leave nothing to send
                 project = f"{self.root.relative_to(folder).as_posix()}/"
                 lines = [line for line in lines if not GitIgnoreSpec.from_lines([line]).match_file(project)]
@@ -154,6 +175,17 @@ class Selection:
 
 def _is_source(file: Path) -> bool:
     return file.suffix == ".py" or (file.suffix in CONFIGURATIONS and file.stat().st_size <= SMALL_BYTES)
+
+
+def _read_patterns(file: Path) -> list[str]:
+    if not os.path.isfile(file):
+        return []
+    return [*filter(_is_pattern, file.read_text("utf-8-sig", errors="replace").splitlines())]
+
+
+def _anchored(folder: Path, lines: Sequence[str]) -> list[tuple[Path, GitIgnoreSpec]]:
+    """Pair patterns with the folder to which they are relative. Without patterns, the list is empty."""
+    return [(folder, GitIgnoreSpec.from_lines(lines))] if lines else []
 
 
 def _is_pattern(line: str) -> bool:

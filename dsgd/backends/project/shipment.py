@@ -28,8 +28,8 @@ MOST_BYTES, MOST_FILES = 250_000_000, 100_000  # the head keeps the archive in m
 MOST_LISTED = 8  # names in a message
 MOST_RELATIVE_PATHS = 64  # by which a node finds the working directory
 NOT_SENT = (
-    "cannot be sent, being hidden or outside the project; unless the nodes have the same project, use an absolute "
-    "path that they have, or backend.send=false"
+    "cannot be sent, being hidden, excluded or outside the project; unless the nodes have the same project, use an "
+    "absolute path that they have, or backend.send=false"
 )
 
 
@@ -39,17 +39,19 @@ class Shipment:
     Args:
         send: The setting `backend.send`.
         obstacle: The reason why nothing can be sent on this connection, if there is one.
+        excludes: The patterns under that key of Ray's runtime environment. Ray applies none to a finished archive.
 
     Attributes:
         location: The project, for the workers; None while no run refers to it.
     """
 
-    def __init__(self, send: bool | Sequence[str], obstacle: str = "") -> None:
+    def __init__(self, send: bool | Sequence[str], obstacle: str = "", excludes: Sequence[str] = ()) -> None:
         self.location: Location | None = None
         self._cwd = Path.cwd()
         self._root = project_root(self._cwd)
         self._is_off = send is False
         self._patterns = () if isinstance(send, bool) else send
+        self._excludes = excludes
         self._obstacle = obstacle
         if self._root is None and not obstacle:
             self._obstacle = "the working directory is a home or temporary folder; run this in the project's folder"
@@ -94,14 +96,14 @@ class Shipment:
                 self._give_up(self._obstacle)
             return
 
-        selection = Selection(root)
+        selection = Selection(root, self._excludes)
         new = self._new_files(self._needed(selection, found), root)
         if new is None:
             self._give_up(f"it is above the limit of {in_bytes(MOST_BYTES)} or {MOST_FILES:,} files")
         elif new:
             self._write(new, root)
             if ignored := [name for name in selection.ignored if name not in new]:
-                tell(f"not sent, because of .gitignore: {_listed(ignored)}; backend.send adds files")
+                tell(f"not sent, because git ignores them: {_listed(ignored)}; backend.send adds files")
 
     def _give_up(self, reason: str) -> None:
         tell(f"note: the project is not sent to the cluster, so the nodes need its files: {reason}")
@@ -168,7 +170,7 @@ def _matches(selection: Selection, pattern: str) -> Iterator[str]:
     if first is None:
         raise BackendError(
             f"backend.send: got {pattern!r}; expected existing files inside the project that may be sent: "
-            "no hidden files, environments, run folders, or links that leave the project"
+            "no hidden or excluded files, environments, run folders, or links that leave the project"
         )
     yield first
     yield from names

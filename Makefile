@@ -11,7 +11,7 @@ export DSGD_WEED ?= $(SEAWEEDFS)/bin/weed
 # Keep compiled modules where a machine is set to compile them at every start.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test lowest slow thorough environments cpu-torch simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages deployment image-check bench reference docs pictures clean
+.PHONY: demo test lowest slow thorough environments cpu-torch simulated-gpu fuzz cluster chaos lint lock check data results wheel-check track-check real-packages deployment image-check compose-check bench reference docs pictures clean
 
 demo: $(VENV)/installed
 	$(BIN)/dsgd equivalence docs/examples/ring.yaml --out runs/demo
@@ -75,7 +75,7 @@ thorough-wheel: $(VENV)/installed-dev
 	$(BIN)/python -m pytest -m "thorough and wheel" tests/test_wheel.py
 
 thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
-	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_deployment.py --ignore tests/test_lab_project.py
+	$(BIN)/python -m pytest -m "thorough and cluster" --ignore tests/test_compose.py --ignore tests/test_deployment.py --ignore tests/test_lab_project.py
 
 thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py
@@ -199,7 +199,7 @@ real-packages: $(VENV)/installed-dev
 		tests/data/test_every_reader.py tests/sweeps/test_names.py
 	PYTHONPATH=$(CURDIR) $(REAL)/bin/python -m pytest -rs -m thorough tests/parallel $(WITH_TRAINERS)
 
-# The Compose and KubeRay files, and a lab's project, in namespaces (needs root); Ray's jobs, uv and the schemas go into such an environment.
+# The KubeRay files, the cluster guide and a lab's project, in namespaces (needs root); Ray's jobs, uv and the schemas go into such an environment.
 JOBS := build/jobs
 COMPOSE := build/compose
 deployment: $(VENV)/installed-dev $(DSGD_WEED) $(COMPOSE)/bin/docker-compose
@@ -211,6 +211,17 @@ deployment: $(VENV)/installed-dev $(DSGD_WEED) $(COMPOSE)/bin/docker-compose
 # The CPU image, built without a Docker daemon; as root, with buildah and debootstrap.
 image-check:
 	docker/image-check
+
+# docker/README.md's Compose commands on that image, under a Docker engine of its own in namespaces without a route out.
+ENGINE := build/engine
+compose-check: $(VENV)/installed-dev $(DSGD_WEED) $(COMPOSE)/bin/docker-compose $(ENGINE)/usr/sbin/dockerd
+	docker/image-check build/image.tar
+	DSGD_IMAGE=build/image.tar $(BIN)/python -m pytest -m thorough tests/test_compose.py
+
+# Debian's packages are only unpacked, so no service is installed.
+$(ENGINE)/usr/sbin/dockerd:
+	mkdir -p $(ENGINE)
+	cd $(ENGINE) && apt-get download containerd runc tini docker.io && for package in *.deb; do dpkg -x "$$package" . || exit; done
 
 # Time and memory of a step beside what others do, into benchmarks/results; on a quiet machine.
 bench: $(VENV)/installed-dev

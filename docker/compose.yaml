@@ -1,7 +1,7 @@
 # A Ray cluster on one host, and `dsgd equivalence` on it. README.md beside this file says how to start both.
 name: dsgd
 
-# One container of the cluster: the image's user, no privileges, the token as a file that only that user reads.
+# One container of the cluster: the image's user, no privileges, the token as a file.
 x-node: &node
   image: ${IMAGE:-dsgd:0.6.0}
   build:
@@ -18,16 +18,24 @@ x-node: &node
     RAY_AUTH_TOKEN_PATH: /run/secrets/ray_token
     RAY_USAGE_STATS_ENABLED: "0"
   secrets:
-    - {source: ray_token, target: ray_token, uid: "10001", gid: "10001", mode: 0400}
+    # With `uid` or `gid`, the engine looks for the container's user on the host, and starts nothing.
+    - {source: ray_token, target: ray_token, mode: 0444}
 
 # Without a token nothing starts, and this is what Compose says.
 x-token: ${RAY_AUTH_TOKEN:?make a token first, export RAY_AUTH_TOKEN=$(openssl rand -hex 32)}
 
-# The shared storage: a folder of the host, at the same path for the workers and the driver.
+# The folder in which Compose is called: the workers and the driver work there, so relative paths mean its files.
+x-project: &project
+  type: bind
+  source: ${PWD:?call Compose from a shell, in the folder of your project}
+  target: /srv/dsgd/project
+  read_only: true
+
+# The only part of that folder which a container can write.
 x-results: &results
   type: bind
-  source: ${RESULTS:-../runs/cluster}
-  target: /srv/dsgd/runs
+  source: ${PWD}/runs/cluster
+  target: /srv/dsgd/project/runs/cluster
   bind: {create_host_path: false}  # Docker would make it root's
 
 services:
@@ -35,7 +43,8 @@ services:
     <<: *node
     entrypoint: [ray, start, --head, --port=6379, --num-cpus=0, --num-gpus=0, --object-store-memory=500000000, --include-dashboard=false, --block]
     healthcheck:
-      test: [CMD, ray, health-check, --address=head:6379]
+      # `ray start` writes this file when the head is ready. `ray health-check` would start Python each time.
+      test: [CMD, bash, -c, "test -s /tmp/ray/ray_current_cluster && : < /dev/tcp/head/6379"]
       interval: 5s
       timeout: 10s
       retries: 12
@@ -48,7 +57,8 @@ services:
     <<: *node
     entrypoint: [ray, start, --address=head:6379, "--num-cpus=${CPUS:-2}", --object-store-memory=500000000, --block]
     restart: on-failure
-    volumes: [*results]
+    working_dir: /srv/dsgd/project
+    volumes: [*project]
     depends_on:
       head: {condition: service_healthy}
     shm_size: 1gb
@@ -57,7 +67,7 @@ services:
         limits: {cpus: "${CPUS:-2}", memory: "${MEMORY:-4g}"}
 
   # The driver: a node too, since Ray connects through the one on its host, but one that no actor is placed on.
-  # --out ends with the container. The next one continues from --storage.
+  # The paths that it prints are relative, so they hold on the host too. The next container continues from --out.
   driver:
     <<: *node
     profiles: [driver]
@@ -65,15 +75,10 @@ services:
     command:
       - |
         ray start --address=head:6379 --num-cpus=0 --num-gpus=0 --object-store-memory=500000000
-        exec dsgd equivalence /srv/dsgd/config/run.yaml backend=ray backend.address=auto backend.actors=${ACTORS:-4} \
-            --out /srv/dsgd/equivalence --storage "${STORAGE:-/srv/dsgd/runs/equivalence}" ${OPTIONS:-}
-    volumes:
-      - *results
-      - type: bind
-        source: ${CONFIG:-../docs/examples/ring.yaml}
-        target: /srv/dsgd/config/run.yaml
-        read_only: true
-        bind: {create_host_path: false}
+        exec dsgd equivalence "${CONFIG:-docs/examples/ring.yaml}" backend=ray backend.address=auto backend.actors=${ACTORS:-4} \
+            --out "runs/cluster/${EXPERIMENT:-equivalence}" ${STORAGE:+--storage=$STORAGE} ${OPTIONS:-}
+    working_dir: /srv/dsgd/project
+    volumes: [*project, *results]
     depends_on:
       head: {condition: service_healthy}
       worker: {condition: service_started}

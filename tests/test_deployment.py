@@ -1,6 +1,6 @@
-"""The commands of the Compose and KubeRay files give their answer, also after the cluster and its disks are lost.
+"""The KubeRay files and the cluster guide give their answer, also after the cluster and its disks are lost.
 
-Namespaces stand in for containers. The tests start them as Docker, or KubeRay's operator and autoscaler, would.
+Namespaces stand in for pods. The tests start them as KubeRay's operator and autoscaler would.
 """
 
 import json
@@ -139,6 +139,7 @@ def compose_config(*files, **env):
     if not shutil.which("docker-compose"):
         pytest.skip("needs docker-compose; `make deployment` installs it")
     env |= {"PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": TOKEN, "COMPOSE_FILE": ":".join(["compose.yaml", *files])}
+    env["PWD"] = str(DOCKER)
     command = ["docker-compose", "--profile", "driver", "config", "--format", "json"]
     return json.loads(subprocess.check_output(command, cwd=DOCKER, env=env))
 
@@ -147,37 +148,13 @@ def test_the_compose_files_combine_and_s3_needs_its_settings():
     env = {"STORAGE": "s3://bucket/name", "AWS_ACCESS_KEY_ID": "made-up", "AWS_SECRET_ACCESS_KEY": "made-up"}
     config = compose_config("compose.gpu.yaml", "compose.s3.yaml", **env)
     assert not config["networks"]["cluster"].get("internal")
+    assert " --storage=s3://bucket/name " in config["services"]["driver"]["command"][0]
+    assert "--storage" not in compose_config()["services"]["driver"]["command"][0]
     given = config["services"]["driver"]["environment"]
     assert given.keys() >= {"RAY_AUTH_MODE", "NVIDIA_VISIBLE_DEVICES", "AWS_ACCESS_KEY_ID"}
     for missing in env:
         with pytest.raises(subprocess.CalledProcessError):
             compose_config("compose.s3.yaml", **env | {missing: ""})
-
-
-@pytest.mark.parametrize("kind", ["path", "s3"])
-def test_compose_continues_in_new_containers(kind, containers, s3, check_restart, tmp_path):
-    (tmp_path / "results").mkdir()
-    (tmp_path / "token").write_text(TOKEN)
-    env = {"CONFIG": str(tmp_path / "run.yaml"), "RESULTS": str(tmp_path / "results"), "OPTIONS": FEWER}
-    env |= {"ACTORS": "2", "CPUS": "1"}
-    storage = f"{s3.url if kind == 's3' else env['RESULTS']}/equivalence"
-    config = (
-        compose_config("compose.s3.yaml", **env, **s3.env, STORAGE=storage) if kind == "s3" else compose_config(**env)
-    )
-
-    def start():
-        for name, role in {"head": "head", "worker-1": "worker", "worker-2": "worker", "client": "driver"}.items():
-            service = config["services"][role]
-            mounts = {volume["target"]: volume["source"] for volume in service.get("volumes", ())}
-            mounts |= {Path("/run/secrets", secret["target"]): tmp_path / "token" for secret in service["secrets"]}
-            given = {key: value for key, value in service["environment"].items() if value is not None}
-            containers.start(name, [*service["entrypoint"], *(service["command"] or ())], given, mounts)
-            if "healthcheck" in service:
-                containers.wait_for(lambda: "Ray runtime started" in containers.output("head"))
-                containers.start("client", service["healthcheck"]["test"][1:], given, mounts)
-                assert containers.finish("client") == 0
-
-    check_restart(start, storage)
 
 
 def test_a_rayjob_starts_without_workers_and_continues_on_a_new_cluster(containers, s3, check_restart, tmp_path):

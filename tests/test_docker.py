@@ -31,7 +31,8 @@ def pinned(package):
 
 def services():
     """Compose's, with nothing set in the environment."""
-    return yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", COMPOSE.read_text()))["services"]
+    text = re.sub(r"\$\{\w+:\+[^}]*\}", "", COMPOSE.read_text())
+    return yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text))["services"]
 
 
 def resources():
@@ -62,7 +63,6 @@ def containers():
 def commands(program):
     """What follows `dsgd` or `ray` wherever a container, a manifest, the documentation or the check starts it."""
     texts = [" ".join([*service["entrypoint"], *service.get("command", [])]) for service in services().values()]
-    texts += [" ".join(services()["head"]["healthcheck"]["test"])]
     texts += [resource["spec"].get("entrypoint", "") for resource in resources()]
     texts += re.findall(r"```sh\n(.*?)```", (DOCKER / "README.md").read_text(), re.DOTALL)
     texts += re.findall(r"^must image (.*)", (DOCKER / "image-check").read_text(), re.MULTILINE)
@@ -121,7 +121,7 @@ def test_a_service_is_locked_unprivileged_bounded_and_unpublished(name):
     assert service["environment"].items() >= {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}.items()
     (secret,) = service["secrets"]
     assert service["environment"]["RAY_AUTH_TOKEN_PATH"] == f"/run/secrets/{secret['target']}"
-    assert (secret["uid"], secret["mode"]) == (service["user"].partition(":")[0], 0o400)
+    assert secret == {"source": "ray_token", "target": "ray_token", "mode": 0o444}  # with an owner, nothing starts
     assert set(service["deploy"]["resources"]["limits"]) == {"cpus", "memory"}
 
 
@@ -189,10 +189,19 @@ def test_a_job_has_storage_on_all_nodes_and_room_for_its_actors(path):
     assert set(named) == set(created)
 
 
-def test_the_workers_and_the_driver_of_compose_share_the_storage():
-    (shared,) = services()["worker"]["volumes"]
-    assert shared in services()["driver"]["volumes"]
-    assert f'--storage "{shared["target"]}/' in services()["driver"]["command"][0]
+def test_compose_works_in_the_users_folder_and_names_its_results_relative_to_it():
+    worker, driver = services()["worker"], services()["driver"]
+    project, results = driver["volumes"]
+    assert worker["volumes"] == [project]
+    assert project["read_only"]
+    assert worker["working_dir"] == driver["working_dir"] == project["target"]
+    assert (results["source"], results["target"]) == ("${PWD}/runs/cluster", f"{project['target']}/runs/cluster")
+    assert ' --out "runs/cluster/' in driver["command"][0]
+
+
+def test_the_health_check_starts_no_python():
+    _, shell, _, script = services()["head"]["healthcheck"]["test"]
+    assert [shell, *(command.split()[0] for command in script.split("&&"))] == ["bash", "test", ":"]
 
 
 def test_images_and_versions_are_this_ones():

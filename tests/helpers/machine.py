@@ -14,7 +14,7 @@ HIDDEN = (
     *("XDG_CONFIG_HOME", "XDG_DATA_HOME", "MPLBACKEND", "MPLCONFIGDIR", "MATPLOTLIBRC"),
     *("COLUMNS", "LINES", "NO_COLOR", "FORCE_COLOR", "TERM"),
 )
-OF_THE_TESTS = ("DSGD_CHAOS", "DSGD_FUZZ", "DSGD_SIMULATED_", "DSGD_WEED")
+OF_THE_TESTS = ("DSGD_CHAOS", "DSGD_FUZZ", "DSGD_IMAGE", "DSGD_SIMULATED_", "DSGD_WEED")
 # Downloads, matplotlib's list of fonts, and where pip finds and keeps packages.
 SHARED_WITH_HOME = (".cache", ".pip", ".config/pip", ".local/lib")
 REAL_DATA = "TESTS_REAL_DSGD_DATA"  # keeps DSGD_DATA for the fixture `installed_data`

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, make_dataclass
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -69,10 +70,28 @@ def test_the_next_address_follows_any_failure(archive_server, capsys):
     mirrors = ["missing", "cut", "altered", "longer", "good", "unused"]
     archive_server.publish_cifar(5, 1, mirrors=mirrors)
     assert len(Cifar10(download=True).load().train) == 5
-    assert archive_server.requests == [f"/{mirror}/{ARCHIVE}" for mirror in mirrors[:-1]]
+    tried = ["missing", "cut", "cut", "cut", "altered", "longer", "good"]
+    assert archive_server.requests == [f"/{mirror}/{ARCHIVE}" for mirror in tried]
     out, err = capsys.readouterr()
     size = len(archive_server.files[ARCHIVE]) / 1000
     assert (out, f"{size:.1f}/{size:.1f} kB" in err) == ("", True)
+
+
+def test_a_broken_connection_is_retried_under_the_name_of_dsgd(archive_server):
+    archive_server.publish_cifar(50, 1, mirrors=["flaky", "unused"])
+    assert len(Cifar10(download=True).load().train) == 50
+    assert archive_server.requests == [f"/flaky/{ARCHIVE}"] * 3
+    assert archive_server.agents == {f"dsgd/{dsgd.__version__}"}
+
+
+def test_a_host_that_never_answers_is_not_retried(archive_server, monkeypatch):
+    monkeypatch.setattr(archives, "TIMEOUT", 0.05)
+    archive_server.publish_cifar(5, 1, mirrors=["silent"])
+    receive = Mock(wraps=archives._receive)
+    monkeypatch.setattr(archives, "_receive", receive)
+    with pytest.raises(InputError, match="timed out"):
+        Cifar10(download=True).load()
+    assert receive.call_count == 1
 
 
 @pytest.mark.parametrize(("owner", "method"), [(archives._Buffer, "write"), (Path, "replace")])
@@ -217,10 +236,11 @@ def test_a_study_keeps_the_parameter_download_of_its_custom_task(own_parts):
 
 
 @pytest.mark.parametrize("length", ["steps=2", "epochs=1"])
-def test_a_command_tries_each_address_once(archive_server, dsgd_command, length):
-    archive_server.publish_cifar(5, 1, mirrors=["cut"])
+@pytest.mark.parametrize(("mirror", "requests"), [("altered", 1), ("cut", 3)])
+def test_a_command_tries_each_address_once_apart_from_retries(archive_server, dsgd_command, length, mirror, requests):
+    archive_server.publish_cifar(5, 1, mirrors=[mirror])
     assert dsgd_command("run", "task=cifar10", length, DOWNLOAD)[0] == 2
-    assert (len(archive_server.requests), Path("runs").exists()) == (1, False)
+    assert (len(archive_server.requests), Path("runs").exists()) == (requests, False)
 
 
 @pytest.mark.slow

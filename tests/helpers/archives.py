@@ -8,6 +8,7 @@ import tarfile
 import threading
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import numpy as np
 
@@ -31,11 +32,21 @@ def python_2_batch(pixels, **labels):
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Serves /MIRROR/FILE. The mirror's name says how: good, cut, altered, longer, stalled or missing."""
+    """Serves /MIRROR/FILE. The mirror's name says how: good, cut, altered, longer, stalled, silent or missing.
+
+    The mirror "flaky" hangs up at the first request, cuts the second answer, and then is good.
+    """
 
     def do_GET(self):
         self.server.requests.append(self.path)
+        self.server.agents.add(self.headers["User-Agent"])
         _, mirror, name = self.path.split("/")
+        if mirror == "flaky":
+            mirror = {1: "closed", 2: "cut"}.get(self.server.requests.count(self.path), "good")
+        if mirror == "silent":
+            self.rfile.read()  # until the client gives up
+        if mirror in ("closed", "silent"):
+            return
         if mirror == "missing":
             self.send_error(404)
             return
@@ -73,7 +84,7 @@ def block_other_hosts(server, monkeypatch):
 
 
 class ArchiveServer(ThreadingHTTPServer):
-    """Has the served `files` by name, the `requests` so far, and the data `folder`."""
+    """Has the served `files` by name, the `requests` and user `agents` so far, and the data `folder`."""
 
     def publish(self, name, content, mirrors=("good",)):
         """Serve a file, and replace its row in the table of addresses and hashes."""
@@ -120,6 +131,8 @@ class ArchiveServer(ThreadingHTTPServer):
 def serve_archives(tmp_path, monkeypatch):
     with serving(Handler, ArchiveServer) as server:
         server.files, server.folder, server.monkeypatch = {}, tmp_path / "data", monkeypatch
+        server.agents = set()
+        monkeypatch.setattr("pooch.core.time", SimpleNamespace(sleep=lambda seconds: None))  # between retries
         monkeypatch.chdir(tmp_path)
         monkeypatch.setenv("DSGD_DATA", str(server.folder))
         monkeypatch.setattr(fashion_mnist, "INSTALLED", str(tmp_path / "installed"))

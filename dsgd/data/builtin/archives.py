@@ -13,10 +13,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from dsgd._version import __version__
 from dsgd.data.builtin.folders import data_folders
 from dsgd.errors import InputError
 
-TIMEOUT = 30.0  # seconds without a byte, after which the next address is tried
+TIMEOUT = 30.0  # seconds without a byte, after which a request fails
+RETRIES = 2  # of a broken connection, before the next address is tried
+HEADERS = {"Accept-Encoding": "identity", "User-Agent": f"dsgd/{__version__}"}  # Zenodo has refused requests' default
 
 
 @dataclass(frozen=True)
@@ -136,7 +139,7 @@ def _from_any_mirror(archive: Archive, target: Path) -> bytes:
     for mirror in archive.mirrors:
         print(f"downloading {mirror}{target.name} to {target.parent}", file=sys.stderr)
         try:
-            return _receive(archive, mirror + target.name)
+            return _receive_with_retries(archive, mirror, target.name)
         except (OSError, ValueError) as error:
             failure = str(error)
             print(f"the download failed: {failure}", file=sys.stderr)
@@ -146,6 +149,25 @@ def _from_any_mirror(archive: Archive, target: Path) -> bytes:
     )
 
 
+def _receive_with_retries(archive: Archive, mirror: str, name: str) -> bytes:
+    """Let pooch repeat the request after a broken connection. It cannot resume, so each attempt starts at byte 0."""
+    from pooch.core import stream_download
+    from requests import HTTPError, Timeout
+
+    content = b""
+
+    def attempt(address: str, *_: Any) -> None:
+        nonlocal content
+        try:
+            content = _receive(archive, address)
+        except (InputError, HTTPError, Timeout) as error:  # a wrong file, a refusal, or no answer at all
+            raise OSError(error) from error  # pooch does not retry a plain OSError
+
+    with tempfile.TemporaryDirectory() as scratch:  # for pooch's file, which stays empty
+        stream_download(mirror + name, Path(scratch, name), None, attempt, retry_if_failed=RETRIES)
+    return content
+
+
 def _receive(archive: Archive, address: str) -> bytes:
     """Return the checked file. It is received in memory, so that even a killed process leaves no part of it."""
     import pooch
@@ -153,7 +175,7 @@ def _receive(archive: Archive, address: str) -> bytes:
     from rich.console import Console
 
     columns = progress.BarColumn(), progress.DownloadColumn(), progress.TimeRemainingColumn()
-    downloader = pooch.HTTPDownloader(chunk_size=2**16, timeout=TIMEOUT, headers={"Accept-Encoding": "identity"})
+    downloader = pooch.HTTPDownloader(chunk_size=2**16, timeout=TIMEOUT, headers=HEADERS)
     with progress.Progress(*columns, console=Console(stderr=True), redirect_stdout=False, redirect_stderr=False) as bar:
         task = bar.add_task("", total=archive.size)
         buffer = _Buffer(archive.size, lambda size: bar.update(task, completed=size))

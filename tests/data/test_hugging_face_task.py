@@ -1,18 +1,23 @@
 """The task `hugging_face` with the real `datasets`, on Parquet files and a stand-in for the Hub on 127.0.0.1."""
 
 import hashlib
+import io
 import json
 import subprocess
 import sys
+import threading
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from PIL import Image
+from PIL import ExifTags, Image
 
 import dsgd
 from dsgd.data import HuggingFace
+from dsgd.data.adapters import hugging_face
+from dsgd.errors import KnobError
 from tests.helpers.archives import block_other_hosts, serving
 
 pytestmark = pytest.mark.thorough
@@ -37,6 +42,9 @@ class Hub(BaseHTTPRequestHandler):
             content = json.dumps({"id": "toy/images", "sha": commit}).encode()
         else:
             content = files.get(path.rpartition("/")[2], b"")
+        if self.command == "GET" and path.endswith(".parquet") and any(Path("home").rglob("*.incomplete")):
+            self.server.is_downloading.set()
+            self.server.may_send.wait()
         self.send_response(200 if content else 404)
         self.send_header(*("ETag", hashlib.sha1(content).hexdigest()) if content else ("X-Error-Code", "EntryNotFound"))
         self.send_header("X-Repo-Commit", commit)
@@ -62,7 +70,10 @@ def hub(tmp_path, monkeypatch):
         monkeypatch.setenv("HF_HOME", str(tmp_path / "home"))
         monkeypatch.setattr(datasets.config, "HF_ENDPOINT", server.address)
         monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", tmp_path / "home" / "datasets")
+        server.is_downloading, server.may_send = threading.Event(), threading.Event()
+        server.may_send.set()
         yield server
+        server.may_send.set()
 
 
 def write(folder, modes=("L", "RGB"), sizes=(8,), **splits):
@@ -91,6 +102,114 @@ def test_images_are_standardised_by_the_training_split(hub, modes, mode):
     np.testing.assert_allclose(data.test.x, expected.transpose(0, 3, 1, 2), atol=3e-3)
     assert (data.description.notes, hub.requests) == (("tested on the split 'valid'",), [])
     assert [*data.train.columns["site"]] == [0, 1, 2] * 4
+
+
+def encoded(mode, kind, orientation=None, seed=0):
+    """Return the file of a random image."""
+    image = Image.fromarray(np.random.default_rng(seed).integers(256, size=(8, 8, 4), dtype=np.uint8)).convert(mode)
+    file, exif = io.BytesIO(), Image.Exif()
+    if orientation:
+        exif[ExifTags.Base.Orientation] = orientation
+    image.save(file, kind, exif=exif)
+    return file.getvalue()
+
+
+GREY_FILES = [("L", "PNG"), ("1", "PNG"), ("LA", "PNG"), ("L", "JPEG", 6), ("L", "TIFF"), ("L", "PNG", 3)]
+COLOUR_FILES = [("RGB", "JPEG", 8), ("CMYK", "JPEG"), ("P", "GIF"), ("RGBA", "WEBP"), ("RGB", "BMP"), ("P", "PNG")]
+
+
+@pytest.mark.parametrize("size", [None, 5])
+@pytest.mark.parametrize("as_paths", [False, True])
+@pytest.mark.parametrize(
+    ("train", "test", "feature_mode", "mode"),
+    [
+        (GREY_FILES, GREY_FILES, None, "L"),
+        (COLOUR_FILES, GREY_FILES, None, "RGB"),
+        (GREY_FILES, GREY_FILES + COLOUR_FILES, None, "RGB"),
+        (COLOUR_FILES, COLOUR_FILES, "L", "L"),
+        (GREY_FILES, GREY_FILES, "RGB", "RGB"),
+    ],
+)
+def test_images_are_those_that_the_library_decodes(monkeypatch, train, test, feature_mode, mode, as_paths, size):
+    import datasets
+
+    splits = {}
+    for split, forms in {"train": train, "test": test}.items():
+        cells = [encoded(*form, seed=seed) for seed, form in enumerate(forms)]
+        if as_paths:
+            paths = [Path(f"{split}-{row}").absolute() for row in range(len(cells))]
+            for path, content in zip(paths, cells, strict=True):
+                path.write_bytes(content)
+            cells = [*map(str, paths)]
+        table = datasets.Dataset.from_dict({"image": cells, "label": np.arange(len(cells)) % 2})
+        splits[split] = table.cast_column("image", datasets.Image(feature_mode))
+    monkeypatch.setattr(hugging_face, "open_splits", lambda *arguments: splits)  # saving would embed the files
+    monkeypatch.setattr(hugging_face, "BATCH_ROWS", 4)
+    hugging_face._load.cache_clear()
+    data = HuggingFace("toy", size=size).load()
+
+    columns = {}
+    for split, table in splits.items():
+        images = [image.convert(mode).resize((size or 8,) * 2, Image.Resampling.BILINEAR) for image in table["image"]]
+        columns[split] = {"image": [*map(np.asarray, images)], "label": table["label"][:]}
+    expected = hugging_face._standardise(dsgd.data.from_hugging_face(columns).load())
+    assert np.array_equal(data.train.x, expected.train.x)
+    assert np.array_equal(data.test.x, expected.test.x)
+    assert data.sha256 == expected.sha256
+
+
+@pytest.mark.parametrize("modes", [("L",), ("L", "RGB")])
+@pytest.mark.parametrize("splits", [{"train": 150, "test": 50}, {"train": 200}])
+def test_each_image_is_decoded_once(monkeypatch, modes, splits):
+    write("toy", modes, **splits)
+    opening = Mock(wraps=Image.open)
+    monkeypatch.setattr(Image, "open", opening)
+    HuggingFace("toy").load()
+    assert 200 <= opening.call_count < 210  # checks look at the first images of a split
+
+
+@pytest.mark.parametrize(("modes", "channels"), [(("L",), 1), (("L", "L", "RGB"), 3)])
+def test_colour_counts_in_an_ignored_validation_split(modes, channels):
+    write("toy", ("L",), train=4, test=2)
+    write("toy", modes, sizes=(8, 9), validation=3)
+    with pytest.warns(UserWarning, match="ignores the split 'validation'"):
+        assert HuggingFace("toy").load().train.x.shape == (4, channels, 8, 8)
+
+
+def write_classes(class_columns, **others):
+    """Write a table whose k-th column of classes has k + 2 classes."""
+    import datasets
+
+    columns = {name: np.arange(40) % classes for classes, name in enumerate(class_columns, 2)}
+    table = datasets.Dataset.from_dict({"image": np.linspace(0, 1, 80).reshape(40, 2), **columns, **others})
+    for classes, name in enumerate(class_columns, 2):
+        table = table.cast_column(name, datasets.ClassLabel(classes))
+    table.to_parquet("toy/train.parquet")
+
+
+@pytest.mark.parametrize(
+    ("others", "settings", "classes"),
+    [
+        ({"writer": [0, 1, 2, 3] * 10}, {}, 2),
+        ({"writer": [0, 1, 2, 3] * 10}, {"y": "writer"}, 4),
+        ({"label": [0, 1, 2, 3] * 10}, {}, 4),
+        ({"input_ids": [[1, 2]] * 40, "labels": [0, 1, 2, 3] * 10}, {"x": "input_ids", "labels": "classes"}, 4),
+        ({"words": [[1, 2, 6]] * 40}, {"x": "words", "labels": "next_token"}, 7),
+    ],
+)
+def test_the_only_class_label_replaces_a_missing_default(others, settings, classes):
+    write_classes(["character"], **others)
+    assert HuggingFace("toy", **settings).load().classes == classes
+
+
+@pytest.mark.parametrize(
+    ("class_columns", "settings"),
+    [(["fine", "coarse"], {}), (["fine"], {"x": ["fine"]}), (["fine"], {"x": "fine"}), (["fine"], {"y": "kind"})],
+)
+def test_no_label_column_is_guessed(class_columns, settings):
+    write_classes(class_columns)
+    with pytest.raises(KnobError, match=r"y: got .*; expected one of image, fine"):
+        HuggingFace("toy", **settings).load()
 
 
 def test_a_single_split_other_columns_and_other_sizes():
@@ -138,13 +257,52 @@ def test_workers_and_a_resumed_run_train_the_same(dsgd_command):
     assert np.array_equal(inputs, local.run.task.data.load().test.x)
 
 
-def test_a_download_is_cached_by_its_revision(hub):
-    def load(**settings):  # the libraries read the Hub's address when they are imported
-        code = "import datasets; datasets.config.USE_PARQUET_EXPORT = False\n"  # which asks another host
-        code += f"from dsgd.data import HuggingFace; print(len(HuggingFace('toy/images', **{settings}).load().train))"
-        ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-        return ended.stdout.strip() or ended.stderr
+def start_loading(**settings):
+    """Return a process that loads toy/images: the libraries read the Hub's address when they are imported."""
+    code = "import datasets; datasets.config.USE_PARQUET_EXPORT = False\n"  # which asks another host
+    code += f"from dsgd.data import HuggingFace; print(len(HuggingFace('toy/images', **{settings}).load().train))"
+    return subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
+
+def load(**settings):
+    out, err = start_loading(**settings).communicate()
+    return out.strip() or err
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_second_process_waits_for_a_download_or_takes_it_over(hub, is_killed):
+    write(MAIN, train=6, test=2)
+    hub.may_send.clear()
+    with start_loading(download=True) as first:
+        try:
+            assert hub.is_downloading.wait(600)
+            if is_killed:
+                first.kill()
+                first.wait()
+            assert "toy/images: no such folder, and no copy" in load()
+            second = start_loading(download=True)
+            announcement = second.stderr.readline()
+        finally:
+            hub.may_send.set()
+        assert (second.communicate()[0], first.communicate()[0]) == ("6\n", "" if is_killed else "6\n")
+    assert announcement.startswith("downloading toy/images")
+    assert not any(Path("home/datasets").rglob("*.incomplete"))
+    out, err = start_loading().communicate()
+    assert (out, "couldn't be found" in err) == ("6\n", False)
+
+
+def test_a_missing_config_is_named(dsgd_command):
+    for folder in ("toy", MAIN):
+        write(folder, train=4)
+        configs = [{"config_name": name, "data_files": "train.parquet"} for name in ("small", "large")]
+        Path(folder, "README.md").write_text(f"---\nconfigs: {json.dumps(configs)}\n---\n")
+    message = "config: got None; expected one of small, large"
+    assert load(download=True).endswith(f"{message}\n")
+    status, _, err = dsgd_command("run", "task=hugging_face", "task.path=toy")
+    assert (status, f"task.{message}" in err, "load_dataset" in err) == (2, True, False), err
+
+
+def test_a_download_is_cached_by_its_revision(hub):
     write(MAIN, train=6, test=2)
     write(OLD, train=4, test=2)
     assert load(download=True) == "6"

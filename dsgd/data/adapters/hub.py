@@ -34,16 +34,28 @@ def open_splits(path: str, config: str | None, revision: str | None, download: b
     with _SWITCH, _reading(path):
         if folder.is_dir():
             with _offline(library):
-                return opened(folder, **({"name": config} if config else {}))
+                return _open(library, str(folder), **({"name": config} if config else {}))
 
         caches = _caches(Path(library.config.HF_DATASETS_CACHE), config, revision)
         for cache in caches:
-            with _offline(library), suppress(ConnectionError, ValueError):
+            # FileNotFoundError: the library has taken the folder of a running or killed download for a copy.
+            with _offline(library), suppress(ConnectionError, FileNotFoundError, ValueError):
                 return opened(path, name=config, cache_dir=str(cache))
         if download:
             print(f"downloading {path} from the Hugging Face Hub to {caches[0]}", file=sys.stderr)
-            return opened(path, name=config, revision=revision, cache_dir=str(caches[0]))
+            return _open(library, path, name=config, revision=revision, cache_dir=str(caches[0]))
     raise FileNotFoundError(f"{path}: no such folder, and no copy in {caches[0]}: {REMEDY}")
+
+
+def _open(library: Any, path: str, **options: Any) -> Any:
+    """Open a data set. Ask for the setting `config` if it has several configurations and no default."""
+    try:
+        return opened(path, **options)
+    except ValueError as error:
+        if options.get("name") or library.get_dataset_default_config_name(path, options.get("revision")):
+            raise
+        names = library.get_dataset_config_names(path, options.get("revision"))
+        raise bad_value("config", None, f"one of {one_line(', '.join(names))}") from error
 
 
 def _library(path: str) -> Any:
@@ -73,12 +85,14 @@ def _caches(usual: Path, config: str | None, revision: str | None) -> list[Path]
 def _offline(library: Any) -> Iterator[None]:
     """Switch to offline mode, for which `load_dataset` has no argument."""
     hub: Any = import_module("huggingface_hub.constants")
-    before = library.config.HF_HUB_OFFLINE, hub.HF_HUB_OFFLINE
+    logger = library.logging.get_logger("datasets.load")
+    before = library.config.HF_HUB_OFFLINE, hub.HF_HUB_OFFLINE, logger.disabled
     library.config.HF_HUB_OFFLINE = hub.HF_HUB_OFFLINE = True
+    logger.disabled = True  # it would warn that the Hub, which was not asked, lacks the data set
     try:
         yield
     finally:
-        library.config.HF_HUB_OFFLINE, hub.HF_HUB_OFFLINE = before
+        library.config.HF_HUB_OFFLINE, hub.HF_HUB_OFFLINE, logger.disabled = before
 
 
 @contextmanager
@@ -88,5 +102,5 @@ def _reading(path: str) -> Iterator[None]:
     except UserError:
         raise
     except Exception as error:  # those of datasets, Arrow and the HTTP client have no other common base
-        reason = one_line(str(error))
+        reason = one_line(" ".join(str(error).split()))
         raise KnobError("path", f"got {path!r}; expected a data set that datasets can load: {reason}") from error

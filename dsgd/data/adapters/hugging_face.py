@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import InitVar, dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from topologies.formats.files import version
 
 GREY = ("1", "L", "LA")  # Pillow's modes
 LARGEST_SIZE = 1024
+BATCH_ROWS = 128  # of encoded images that are taken from Arrow at once
 WATCHED_FILES = 100  # of a folder, for changes while a program runs; it may have a file for each image
 
 
@@ -42,7 +44,7 @@ class HuggingFace(Downloadable):
     - `config`: the configuration (subset), if the data set has several
     - `revision`: a commit, tag or branch on the Hub
     - `x`: the input column, or a list of columns; by default the only column of images, or the tokens
-    - `y`: the label column
+    - `y`: the label column; by default label, or else the only `ClassLabel`
     - `train`: the training split
     - `test`: the test split; by default test, validation or valid, or a random tenth of the only split
     - `labels`: the kind of the labels, as in `from_torch`
@@ -97,25 +99,43 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
 def _convert(spec: HuggingFace, splits: Mapping[str, Any]) -> DataSet:
     images = [name for name, kind in splits[spec.train].features.items() if type(kind).__name__ == "Image"]
     x = spec.x or (images[0] if len(images) == 1 else USUAL_X)
-    _check_default_columns(spec, splits, images)
+    y = _label_column(spec, splits[spec.train].features)
+    _check_default_columns(spec, splits, images, y)
+    read = partial(from_hugging_face, x=x, y=y, train=spec.train, test=spec.test, labels=spec.labels)
+
     if x in images:
-        splits = _with_uniform_images(splits, str(x), spec)
-    elif spec.size:
+        with suppress(_HasColour):
+            data = read(_with_uniform_images(splits, str(x), y, "L", spec.size)).load()
+            validation = frames.validated_by(splits, spec.train, frames.tested_on(splits, spec.test))
+            # Colour counts also in a validation split that was ignored before its end.
+            unread = _decode(splits[validation], str(x)) if validation and data.validation is None else ()
+            if all(image.mode in GREY for image in unread if image):
+                return _standardise(data)
+        return _standardise(read(_with_uniform_images(splits, str(x), y, "RGB", spec.size)).load())
+    if spec.size:
         raise bad_value("size", spec.size, "none, since x is no column of images")
-
-    data = from_hugging_face(splits, x, spec.y, train=spec.train, test=spec.test, labels=spec.labels).load()
-    return _standardise(data) if x in images else data
+    return read(splits).load()
 
 
-def _check_default_columns(spec: HuggingFace, splits: Mapping[str, Any], images: Sequence[str]) -> None:
+def _label_column(spec: HuggingFace, features: Mapping[str, Any]) -> str:
+    """Return `y`, or the only `ClassLabel` if the default is missing. Texts have their own rules for labels."""
+    are_texts = IDS in features or spec.labels == "next_token"
+    if spec.y != USUAL_Y or USUAL_Y in features or are_texts:
+        return spec.y
+    inputs = spec.x if isinstance(spec.x, tuple) else (spec.x,)
+    columns = [name for name, kind in features.items() if type(kind).__name__ == "ClassLabel"]
+    return columns[0] if len(columns) == 1 and columns[0] not in inputs else spec.y
+
+
+def _check_default_columns(spec: HuggingFace, splits: Mapping[str, Any], images: Sequence[str], y: str) -> None:
     """Name the parameter to set if a default does not fit. Tokenised texts need neither column."""
     columns = splits[spec.train].column_names
     if IDS in columns:
         return
     if spec.x is None and len(images) != 1 and USUAL_X not in columns:
         raise bad_value("x", None, f"one or a list of {', '.join(columns)}; tokenise raw text first")
-    if spec.y not in columns and spec.labels != "next_token":
-        raise bad_value("y", spec.y, f"one of {', '.join(columns)}")
+    if y not in columns and spec.labels != "next_token":
+        raise bad_value("y", y, f"one of {', '.join(columns)}")
 
 
 def _used_splits(spec: HuggingFace, splits: Mapping[str, Any]) -> dict[str, Any]:
@@ -128,15 +148,14 @@ def _used_splits(spec: HuggingFace, splits: Mapping[str, Any]) -> dict[str, Any]
     return used
 
 
-def _with_uniform_images(splits: Mapping[str, Any], x: str, spec: HuggingFace) -> dict[str, Any]:
+def _with_uniform_images(splits: Mapping[str, Any], x: str, y: str, mode: str, size: int | None) -> dict[str, Any]:
     """Return the splits as columns, in which all images have the same channels and size."""
     for name, table in splits.items():
-        frames.check_columns(table, [x, spec.y], name)
-    has_colour = any(image and image.mode not in GREY for table in splits.values() for image in table[x])
+        frames.check_columns(table, [x, y], name)
     columns = {}
     for name, table in splits.items():
-        images = _Images(table[x], "RGB" if has_colour else "L", spec.size)
-        columns[name] = _Columns({spec.y: table[spec.y], **frames.values_of(table), x: images}, table.features)
+        images = _Images(table, x, mode, size)
+        columns[name] = _Columns({y: table[y], **frames.values_of(table), x: images}, table.features)
     return columns
 
 
@@ -148,22 +167,29 @@ class _Columns(dict[str, Any]):
         self.features = features
 
 
+class _HasColour(Exception):
+    """Ends the reading of images as grey ones at the first that has colour."""
+
+
 @dataclass(frozen=True)
 class _Images:
     """A column of images that are converted as they are read."""
 
-    column: Any
+    table: Any
+    column: str
     mode: str
     size: int | None
 
     def __len__(self) -> int:
-        return len(self.column)
+        return len(self.table)
 
     def __iter__(self) -> Iterator[Pixels]:
         from PIL.Image import Resampling
 
         first = None
-        for row, image in enumerate(self.column):
+        for row, image in enumerate(_decode(self.table, self.column)):
+            if image and self.mode == "L" and image.mode not in GREY:
+                raise _HasColour
             if image is None or image.mode[0] in "IF":  # Pillow would clip deeper pixels
                 got = f"the mode {image.mode}" if image else "no image"
                 raise KnobError("x", f"got {got} in row {row}; expected an image of 8 bits per channel")
@@ -174,6 +200,14 @@ class _Images:
             if image.size != first:
                 raise KnobError("size", f"got none for images of {first} and {image.size} pixels; expected one for all")
             yield np.asarray(image)
+
+
+def _decode(table: Any, column: str) -> Iterator[Any]:
+    """Yield the images of `table[column]`, without the library's slow formatting of each row."""
+    feature = replace(table.features[column], decode=True)
+    for batch in table.select_columns(column).with_format("arrow").iter(BATCH_ROWS):
+        for cell in batch[column].to_pylist():
+            yield None if cell is None else feature.decode_example(cell)
 
 
 def _standardise(data: DataSet) -> DataSet:

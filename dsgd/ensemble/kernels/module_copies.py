@@ -76,6 +76,11 @@ def copied_to_host(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) 
     return made.cpu() if any(tensor.is_cuda for tensor in tensors_of(made).values()) else made
 
 
+def cpu_copy(module: Layer) -> Layer:
+    """Return a copy for trials with made-up numbers: on a GPU, an index out of range would end the CUDA context."""
+    return copied_to_host(module, [(tensor, tensor.cpu()) for tensor in large_tensors(module).values()])
+
+
 def _has_copy(held: object) -> bool:
     import torch
 

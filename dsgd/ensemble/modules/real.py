@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -45,24 +45,44 @@ def numbers_before_writes(tensors: Mapping[str, Tensor]) -> Iterator[dict[str, T
                 if name not in before and meet(place, span(target)):
                     before[name] = tensors[name].clone()
 
+    with _watching(note, only_writes=True):
+        yield before
+
+
+def refusing_gpu() -> AbstractContextManager[None]:
+    """Raise RuntimeError before an operation uses a GPU's tensor, which a module's CPU copy may reach or create."""
+    import torch
+
+    def refuse(argument: object) -> None:
+        if isinstance(argument, torch.Tensor) and argument.is_cuda:
+            raise RuntimeError("a trial on the CPU would use the GPU")
+
+    return _watching(refuse, only_writes=False)
+
+
+@contextmanager
+def _watching(note: Callable[[object], None], only_writes: bool) -> Iterator[None]:
+    """Call `note` before each operation of the block, with each of its arguments or with those that it writes to."""
+    import torch
+
     # A compiled layer would hide its operations, or be compiled for this block alone.
     eager: Any = torch.compiler.set_stance("force_eager") if "torch._dynamo" in sys.modules else nullcontext()
-    with eager, _watcher()(note):
-        yield before
+    with eager, _watcher()(note, only_writes):
+        yield
 
 
 @cache
 def _watcher() -> Any:
-    """Return the mode that reports the tensors that operations write to. Naming a model must not import torch."""
+    """Return the mode that reports the arguments of operations. Naming a model must not import torch."""
     from torch._ops import OpOverload
     from torch.utils._python_dispatch import TorchDispatchMode
 
     class Watcher(TorchDispatchMode):
         supports_higher_order_operators = True
 
-        def __init__(self, note: Callable[[object], None]) -> None:
+        def __init__(self, note: Callable[[object], None], only_writes: bool) -> None:
             super().__init__()  # type: ignore[no-untyped-call]  # torch has no types here
-            self.note = note
+            self.note, self.only_writes = note, only_writes
 
         @classmethod
         def _should_skip_dynamo(cls) -> bool:
@@ -70,9 +90,9 @@ def _watcher() -> Any:
 
         def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
             kwargs = kwargs or {}
-            if isinstance(func, OpOverload) and func._schema.is_mutable:
+            if isinstance(func, OpOverload) and (func._schema.is_mutable or not self.only_writes):
                 for place, argument in enumerate(func._schema.arguments):
-                    if argument.alias_info is not None and argument.alias_info.is_write:
+                    if not self.only_writes or (argument.alias_info is not None and argument.alias_info.is_write):
                         given = args[place] if place < len(args) else kwargs.get(argument.name)
                         for target in given if isinstance(given, list | tuple) else (given,):
                             self.note(target)

@@ -13,14 +13,15 @@ from dsgd.data.conversion.labels import SUM_TOLERANCE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arguments import Call, naming_failures, outputs_in
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.kernels.module_copies import cpu_copy
 from dsgd.ensemble.kernels.outputs import ModelOutputs
+from dsgd.ensemble.modules.real import RealModule, refusing_gpu
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
     from dsgd.data import DataSet
-    from dsgd.ensemble.modules.real import RealModule
 
 NOISE_SCALES = (0.1, 1.0, 10.0) * 16
 MOST_PERTURBED = 2**16  # numbers of a parameter; biases and heads suffice, and a large model is not copied
@@ -66,6 +67,8 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     binary = found.single or data.targets == "numbers"
     if outputs.max() <= 0 and not binary and _sum_to_one(outputs.exp()):
         return replace(found, kind="log_probabilities", normalized=True)
+    if x.is_cuda and (outputs.max() <= 0 or _in_unit_interval(outputs)):
+        module, x = _on_cpu_if_possible(call, module, x)
     if outputs.max() <= 0 and binary and _always_probabilities(call, module, x, logarithms=True):
         return replace(found, kind="log_probabilities")
     if not _in_unit_interval(outputs) or not _always_probabilities(call, module, x):
@@ -76,6 +79,20 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     if not _always_probabilities(call, module, x):
         return replace(found, changes_in_evaluation=True)
     return replace(found, kind="probabilities", normalized=normalized)
+
+
+def _on_cpu_if_possible(call: Call, module: nn.Module, x: Tensor) -> tuple[nn.Module, Tensor]:
+    """Return CPU copies for `_perturbed`, whose large weights may push a computed index out of range.
+
+    A module that needs its GPU stays there, because the choice of its loss depends on these passes.
+    """
+    try:
+        copy, inputs = cpu_copy(module), x.cpu()
+        with naming_failures(copy, inputs), refusing_gpu():
+            call(copy, inputs)
+    except KnobError:
+        return module, x
+    return copy, inputs
 
 
 def _always_probabilities(call: Call, module: nn.Module, x: Tensor, logarithms: bool = False) -> bool:

@@ -94,8 +94,10 @@ def try_metrics(simulation: Simulation, world: World, places: Sequence[int], tak
     for place in places:
         metric = run.metrics[place]
         vouched = _has_own_trial(metric)
-        error = attempt(metric, declared(MetricTraits, metric).try_out or metric, few=True)
-        if error and not vouched:  # nobody promised that two examples, two replicas and step 0 are enough
+        # Nobody promised that two examples, two replicas and step 0 are enough, and a GPU forgives no wrong index.
+        few = vouched or not simulation.data.train.y.is_cuda
+        error = attempt(metric, declared(MetricTraits, metric).try_out or metric, few)
+        if error and few and not vouched:
             error = attempt(metric, metric, few=False)
         if error is None:
             continue

@@ -1,8 +1,9 @@
 """A simulated GPU: torch's CPU kernels compute on tensors that are labelled `cuda:K`, and every operation is counted.
 
 It shows launches, bytes, waits of the host, mixed devices, peak memory, misaligned parameters and wrong use of CUDA
-graphs. It rounds to TF32 wherever torch's flags allow it. It does not show times, cuDNN's workspaces, races between
-streams or NCCL. It needs g++ and a CPU build of torch, and changes the process for good.
+graphs. It rounds to TF32 wherever torch's flags allow it, and an index out of range is a fatal device-side assertion.
+It does not show times, cuDNN's workspaces, races between streams, the delay of errors or NCCL. It needs g++ and a CPU
+build of torch, and changes the process for good.
 
     install()
     with Gpu() as gpu:

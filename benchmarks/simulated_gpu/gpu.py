@@ -7,7 +7,7 @@ import weakref
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from .graphs import Tape
-from .labels import HOST, current_device, label, tensors_in
+from .labels import HOST, current_device, label, replaced, tensors_in
 from .refusals import PRODUCTS, check_operation, is_layer, is_misaligned
 from .shapes import uncomputed
 from .tensor_cores import with_rounded_factors
@@ -85,6 +85,8 @@ class Gpu(TorchDispatchMode):
     def wait(self, why: str) -> None:
         """Count a wait of the host; raise RuntimeError where CUDA or torch would."""
         where = f"{why} in {_caller()}"
+        if self.error:
+            raise RuntimeError(self.error)
         if self.tape:
             raise RuntimeError(f"operation not permitted when stream is capturing: {where}")
         if self.sync_mode:
@@ -120,6 +122,8 @@ class Gpu(TorchDispatchMode):
             if name == "sparse_compressed_tensor":  # it keeps its arguments, which must stay the host's
                 args = (*(part.clone() for part in args[:3]), *args[3:])
             kernel = with_rounded_factors(func, args) if self.numbers and launches else func
+            if name in INDEXING or not waits:  # the host reads the others' numbers, and raises an ordinary error
+                kernel = partial(self._asserting, kernel)
             results = kernel(*args, **kwargs) if self.numbers or not launches else uncomputed(func, args, kwargs)
         outputs = tensors_in(results)
         if index != HOST:
@@ -131,6 +135,16 @@ class Gpu(TorchDispatchMode):
             if self.tape and self.numbers:
                 self.tape.add(kernel, args, kwargs, results)
         return results
+
+    def _asserting(self, kernel: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Call a kernel. If it refuses its numbers, such as an index out of range, the GPU is lost."""
+        try:
+            return kernel(*args, **kwargs)
+        except (IndexError, RuntimeError):
+            # An error of shapes or types is raised here again. A card's host finds it before the launch.
+            kernel(*replaced(args, Tensor, _harmless), **replaced(kwargs, Tensor, _harmless))
+        self.error = "CUDA error: device-side assert triggered"
+        raise RuntimeError(self.error)
 
     def _check(self, name: str, waits: bool, args: Any, kwargs: Any, given: list[Tensor], index: int) -> None:
         """Count what makes the host wait, and raise RuntimeError for what a card refuses, such as mixed devices."""
@@ -176,6 +190,11 @@ class Gpu(TorchDispatchMode):
         finally:
             self.generator.set_state(torch.get_rng_state())
             torch.set_rng_state(before)
+
+
+def _harmless(like: Tensor) -> Tensor:
+    """Return numbers that no kernel refuses: indices of 0, and probabilities and conditions of 1."""
+    return torch.full_like(like, like.is_floating_point() or like.dtype == torch.bool)
 
 
 def _caller() -> str:

@@ -79,7 +79,10 @@ def compiled() -> Finding:
 def fused_optimizer() -> Finding:
     import torch
 
-    return _against_cpu(FLOAT32, {"AdamW": small_run(optimizer=partial(torch.optim.AdamW, fused=True))})
+    class AdamW(torch.optim.AdamW):
+        """Only a subclass keeps its fused kernel."""
+
+    return _against_cpu(FLOAT32, {"AdamW": small_run(optimizer=partial(AdamW, fused=True))})
 
 
 def algorithms() -> Finding:

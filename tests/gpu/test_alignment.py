@@ -54,12 +54,16 @@ def convolutional():
     return Odd(conv_norm(1, 3, 3), nn.Tanh(), *head(3))
 
 
+class OwnAdamW(torch.optim.AdamW):
+    """A subclass keeps its fused kernel."""
+
+
 MLP = {"name": "mlp", "widths": [3]}
 SHARDS = {"name": "digits", "train_size": 30, "test_size": 9, "partition": "shards"}
 PARTS = {
     "batched products": {"model": MLP, "twins": ["centralized", "average_direction_sam", "spectral_sam"]},
     "a built-in CNN": {"model": {"name": "cnn", "channels": [3]}, "fusion": "never", "metrics": ["accuracy"]},
-    "fused optimizer": {"model": MLP, "optimizer": partial(torch.optim.AdamW, fused=True)},
+    "fused optimizer": {"model": MLP, "optimizer": partial(OwnAdamW, fused=True)},
     "clipped layers": {"model": MLP, "gradient": "dp_sgd", "task": SHARDS},
     "clipped examples": {"model": {"name": "cnn", "channels": [3]}, "gradient": "dp_sgd", "task": SHARDS},
     "plain Hessian": {"model": convolutional, "plain": True, "metrics": [SMALL_METRICS["spectrum"]]},

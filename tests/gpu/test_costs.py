@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 
 import pytest
@@ -28,6 +29,24 @@ def test_the_default_step_is_a_dozen_launches_and_noise_a_few_more():
     assert plain.waits == noisy.waits == 0
     assert plain.launches <= 12
     assert noisy.launches <= plain.launches + 5
+
+
+OPTIMIZERS = {
+    "fused": {"optimizer": partial(torch.optim.AdamW, fused=True)},
+    "capturable": {"optimizer": partial(torch.optim.AdamW, capturable=True)},
+    "fused Adagrad": {"optimizer": partial(torch.optim.Adagrad, fused=True)},
+    "reset": {"optimizer": torch.optim.AdamW, "optimizer_state": "reset"},
+    "ASGD": {"optimizer": torch.optim.ASGD},
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*which dsgd ignores", "ignore:.*with rounds of one step")
+@pytest.mark.parametrize("name", OPTIMIZERS)
+def test_the_launches_of_a_torch_optimizer_do_not_grow_with_the_replicas(name):
+    runs = (dsgd.Run(n=n, model="linear", batch_size=2, lr=0.01, metrics=(), **OPTIMIZERS[name]) for n in (16, 32))
+    few, many = (costs(run)["step"] for run in runs)
+    assert many.launches < few.launches + 16
+    assert many.waits == 0 or name == "ASGD"
 
 
 @pytest.mark.parametrize(

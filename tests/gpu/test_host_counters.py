@@ -1,6 +1,7 @@
 """Torch's optimizers and `random_k` on a GPU: the CPU's numbers, and no waiting."""
 
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -23,6 +24,7 @@ RANDOM_K = {"algorithm": {"name": "choco", "compressor": {"name": "random_k", "s
 ADAMW = {"optimizer": torch.optim.AdamW}
 PARTS = {name: {"optimizer": getattr(torch.optim, name)} for name in NAMES} | {
     "fused": {"optimizer": partial(torch.optim.AdamW, fused=True)},
+    "capturable": {"optimizer": partial(torch.optim.AdamW, capturable=True)},
     "random_k": RANDOM_K,
 }
 UNEQUAL = {"task": {"name": "digits", "train_size": 64, "partition": "dirichlet"}, "batch_size": "full"}
@@ -40,6 +42,15 @@ def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
     _, resumed = (simulation.advance(world, spend=True) for world in worlds)
     torch.cuda.set_sync_debug_mode("default")
     torch.testing.assert_close(dict(resumed.ensemble.params), dict(expected), check_device=False)
+
+
+def test_a_checkpoint_with_fused_groups_resumes_without_them(small):
+    run, keeper = small(model="linear", steps=4, lr=0.01, metrics=(), **PARTS["fused"]), Keeping(2)
+    with outside_gpu(), patch("dsgd.training.recipe.torch_stacks._is_unmodified", return_value=False):
+        expected = CPU.train(run, keeper=keeper)
+    assert "2 bool fused" in keeper.worlds[0].ensemble.memory["optimizer"]
+    found = LocalBackend("cuda").train(run, world=keeper.worlds[0])
+    torch.testing.assert_close(found.params, expected.params, check_device=False)
 
 
 @pytest.mark.parametrize(

@@ -54,13 +54,16 @@ STACKED = {name: vars(optim)[name] for name in sorted(ELEMENTWISE)} | {
     "centered": partial(optim.RMSprop, centered=True, momentum=0.5),
     "accumulator": partial(optim.Adagrad, initial_accumulator_value=0.3, lr_decay=0.1),
     "groups": by_shape,
+    "fused": partial(optim.Adam, fused=True),
+    "fused Adagrad": partial(optim.Adagrad, fused=True),
+    "fused group": lambda leaves, lr: optim.SGD([{"params": leaves[1:], "fused": True}, {"params": leaves[:1]}], lr),
 }
 ONE_BY_ONE = {
     "Adafactor": optim.Adafactor,
     "subclass": lambda leaves, lr: SGD(leaves, lr),
     "hook": hooked,
     "patched": patched,
-    "fused": partial(optim.Adam, fused=True),
+    "fused subclass": lambda leaves, lr: SGD(leaves, lr, fused=True),
     "own options": lambda leaves, lr: optim.SGD(leaves, lr, weight_decay=abs(leaves[-1].item())),
 }
 
@@ -114,3 +117,24 @@ def test_blocks_on_threads_leave_the_bits_and_the_stored_state_of_single_replica
         expected = trained(STACKED[name])[:2]
     with as_if_large(37), side_by_side(2):
         torch.testing.assert_close(trained(STACKED[name])[:2], expected, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("name", STACKED)
+def test_a_first_step_is_one_call_and_leaves_the_state_of_single_replicas_in_its_order(name):
+    optimizer, kind = OwnOptimizer("", "", STACKED[name]), type(STACKED[name]([*ensemble(0).values()], lr=0.1))
+    with patch.object(torch_optim, "may_be_elementwise", return_value=False):
+        _, expected = optimizer.update(ensemble(1), {}, ensemble(0), 0.1)
+    with patch.object(kind, "step", autospec=True, side_effect=kind.step) as step:
+        _, found = optimizer.update(ensemble(1), {}, ensemble(0), 0.1)
+    assert step.call_count == 1
+    assert [*found] == [*expected]
+    torch.testing.assert_close(found, expected, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("option", ["fused", "capturable"])
+def test_an_option_for_gpus_is_dropped_with_a_note(option):
+    create = partial(optim.AdamW, **{option: True})
+    with pytest.warns(UserWarning, match=f"optimizer: got AdamW with {option}=True, which dsgd ignores"):
+        OwnOptimizer("AdamW", "", create).init(ensemble(0))
+    expected = torch.stack([plain_replica(optim.AdamW, row) for row in range(ROWS)])
+    torch.testing.assert_close(trained(create)[0], expected, rtol=1e-12, atol=1e-12)

@@ -30,6 +30,27 @@ def place_of(name: str) -> Place:
     return int(place), key
 
 
+def stores_of(optimizer: Any, leaves: list[Tensor]) -> list[dict[str, Any]]:
+    """Return the states of an optimizer's parameters, and then its groups, in the order of their places."""
+    return [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
+
+
+def memory_of(stores: list[dict[str, Any]]) -> dict[str, Tensor]:
+    """Return the tensors and numbers of an optimizer's states and groups, each named by place, type and key."""
+    import torch
+
+    saved = {}
+    for place, store in enumerate(stores):
+        for key, value in store.items():
+            if key == "lr" and "params" in store:
+                continue
+            if isinstance(value, torch.Tensor):
+                saved[f"{place} tensor {key}"] = value.detach()
+            elif type(value) in (bool, int, float):
+                saved[f"{place} {type(value).__name__} {key}"] = torch.tensor(value, dtype=torch.float64)
+    return saved
+
+
 def moments_in(memory: Memory, leaves: int) -> tuple[Memory, Memory]:
     """Return the first and the second moments in the states of so many parameters. Counters are neither."""
     states = {name: one for name, one in memory.items() if place_of(name)[0] < leaves and one.is_floating_point()}

@@ -1,11 +1,12 @@
 """Let any optimizer of `torch.optim`, or one written like them, update the replicas, each with a state of its own.
 
 The state lives in the run's memory, so checkpoints and backends carry it. An optimizer is created for each replica and
-step, given that state, and asked for one step. Once the state exists, `torch_stacks` steps the elementwise ones.
+step, given that state, and asked for one step. `torch_stacks` steps the elementwise ones.
 """
 
 from __future__ import annotations
 
+import warnings
 from bdb import BdbQuit
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -22,8 +23,8 @@ from dsgd.ensemble.state import Memory, storage_of
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.training.recipe.moments import Replace
 from dsgd.training.recipe.spare import NOTHING, Spare, room
-from dsgd.training.recipe.torch_moments import has_buffer, moments_in, step_with
-from dsgd.training.recipe.torch_stacks import may_be_elementwise, step_stacked
+from dsgd.training.recipe.torch_moments import has_buffer, memory_of, moments_in, step_with, stores_of
+from dsgd.training.recipe.torch_stacks import GPU_OPTIONS, drop_gpu_options, may_be_elementwise, step_stacked
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -150,26 +151,27 @@ def _stepped(
     def build(row: Tensor, gradient: Tensor) -> tuple[Any, list[Tensor]]:
         leaves = _leaves(p.layout, row, gradient)
         optimizer = create(leaves, lr=lr or SOME_LR)  # some refuse 0, where a warm-up may begin
+        drop_gpu_options(optimizer)
         for group in optimizer.param_groups if lr == 0 else ():
             group["lr"] = 0.0
         return optimizer, leaves
 
-    if memory and may_be_elementwise(create):
-        after = step_stacked(partial(build, p.matrix[0], change[0]), p, change, memory, moments or {})
+    if may_be_elementwise(create):
+        after = step_stacked(create, lambda i: build(p.matrix[i], change[i]), p, change, memory, moments or {})
         if after is not None:
             return Scaled(p.like(change), 1.0), after
     states = _States(memory, change)
 
     def step(i: int, row: Tensor) -> None:
         optimizer, leaves = build(row, change[i])
-        stores = [*(optimizer.state[leaf] for leaf in leaves), *optimizer.param_groups]
+        stores = stores_of(optimizer, leaves)
         before = {key: tensor[i] for key, tensor in states.before.items()}
         _restore(stores, all_aligned(before), _kept_on_host(optimizer, leaves))
         if moments:
             step_with(optimizer, stores, {key: tensor[i] for key, tensor in moments.items()})
         else:
             optimizer.step()
-        states.keep(i, _saved(stores), before)
+        states.keep(i, memory_of(stores), before)
         if row.is_cuda:
             torch.cat([leaf.detach().flatten() for leaf in leaves], out=row)
 
@@ -245,22 +247,6 @@ def _leaves(layout: Layout, row: Tensor, gradient: Tensor) -> list[Tensor]:
     return leaves
 
 
-def _saved(stores: list[dict[str, Any]]) -> dict[str, Tensor]:
-    """Return the tensors and numbers of an optimizer's states and groups, each named by place, type and key."""
-    import torch
-
-    saved = {}
-    for place, store in enumerate(stores):
-        for key, value in store.items():
-            if key == "lr" and "params" in store:
-                continue
-            if isinstance(value, torch.Tensor):
-                saved[f"{place} tensor {key}"] = value.detach()
-            elif type(value) in (bool, int, float):
-                saved[f"{place} {type(value).__name__} {key}"] = torch.tensor(value, dtype=torch.float64)
-    return saved
-
-
 def _counted_on_device(optimizer: Any, leaves: list[Tensor]) -> set[int]:
     """Return the places of the parameters whose `step` torch keeps on their device. It counts the others on the CPU."""
     groups = (group for group in optimizer.param_groups if group.get("fused") or group.get("capturable"))
@@ -279,6 +265,8 @@ def _kept_on_host(optimizer: Any, leaves: list[Tensor]) -> set[tuple[int, str]]:
 def _restore(stores: list[dict[str, Any]], saved: Mapping[str, Tensor], on_host: set[tuple[int, str]]) -> None:
     for name, tensor in saved.items():
         place, kind, key = name.split(" ", 2)
+        if key in GPU_OPTIONS:  # a checkpoint may hold one that this optimizer has dropped
+            continue
         if kind in NUMBERS:
             stores[int(place)][key] = NUMBERS[kind](tensor.item())
         else:
@@ -312,6 +300,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
         try:
             lasting, slower = (create(leaves, lr=lr) for lr in (SOME_LR, SOME_LR / 2))
             _check_parameters(lasting, leaves, name)
+            dropped = drop_gpu_options(lasting)
             for gradient in gradients:
                 change, memory = _stepped(create, p.like(gradient), memory, p, SOME_LR)
                 p = p + change
@@ -328,3 +317,6 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
     if not torch.allclose(p.matrix, start, rtol=0, atol=1e-10):
         wanted = "one that draws nothing, and remembers only tensors and numbers in `state` and `param_groups`"
         raise InputError(f"got {name}, whose steps cannot be repeated from its state; expected {wanted}")
+    for option in dropped:
+        reason = "it updates many replicas in one call instead, which changes only the rounding"
+        warnings.warn(f"optimizer: got {name} with {option}=True, which dsgd ignores; {reason}", stacklevel=1)

@@ -1,7 +1,7 @@
 """Let one elementwise optimizer of `torch.optim` step many replicas at once.
 
 It treats every number alone, so a block (replicas, numbers) of a parameter can stand for the parameter. The arithmetic
-is torch's own, and the memory has the names and shapes that `torch_optim` gives it in the first step.
+is torch's own, and the memory has the names and shapes that `torch_optim` gives it for single replicas.
 """
 
 from __future__ import annotations
@@ -17,16 +17,18 @@ from dsgd.ensemble.alignment import aligned, all_aligned
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.state import Memory
 from dsgd.ensemble.threads import over_parts
-from dsgd.training.recipe.torch_moments import place_of, step_with
+from dsgd.training.recipe.torch_moments import memory_of, place_of, step_with, stores_of
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 ELEMENTWISE = {"SGD", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Adagrad", "Adadelta", "Rprop", "ASGD"}
 COUNTERS = {"step", "mu_product", "eta", "mu"}  # the keys of their states that have one number per parameter
+# A fused kernel's rounding depends on a number's position in the tensor, and both options put the counters on the GPU.
+GPU_OPTIONS = ("fused", "capturable")
 GPU_CALLS = 8  # a GPU copies all that a call reads, and these copies must stay below one ensemble
 
-Build = Callable[[], tuple[Any, list["Tensor"]]]  # returns a replica's new optimizer and its parameters
+Build = Callable[[int], tuple[Any, list["Tensor"]]]  # returns a row's new optimizer and its parameters
 
 
 class _Block(NamedTuple):
@@ -39,32 +41,52 @@ class _Block(NamedTuple):
 
 def may_be_elementwise(create: object) -> bool:
     """False if `create` is known to return another optimizer, without calling it."""
-    kind = create.func if isinstance(create, partial) else create
-    return not isinstance(kind, type) or _is_elementwise(kind)
+    kind = _class_of(create)
+    return kind is None or _is_elementwise(kind)
 
 
-def step_stacked(build: Build, p: Params, change: Tensor, memory: Memory, moments: Memory) -> Memory | None:
+def drop_gpu_options(optimizer: Any) -> list[str]:
+    """Turn off the options that keep a new optimizer from stepping many replicas at once, and return their names."""
+    dropped = [key for key in GPU_OPTIONS if any(group.get(key) for group in optimizer.param_groups)]
+    if not (dropped and _is_unmodified(optimizer)):
+        return []
+    for group, key in product(optimizer.param_groups, dropped):
+        group[key] = None  # fused=False would also turn off `foreach`
+    for state in optimizer.state.values():  # Adagrad's constructor has made its counters
+        state["step"] = state["step"].new_zeros((), device="cpu")
+    return dropped
+
+
+def step_stacked(
+    create: object, build: Build, p: Params, change: Tensor, memory: Memory, moments: Memory
+) -> Memory | None:
     """Step all replicas and return their states. Return None, and change nothing, if they must step one by one.
 
     Args:
-        build: Creates the optimizer.
+        create: The user's class or function, which `build` calls.
+        build: Creates a row's optimizer.
         p: The parameters.
         change: The gradients (rows, d), which the update overwrites.
-        memory: The states after an earlier step, which are overwritten.
+        memory: The states after an earlier step, which are overwritten; empty before the first step.
         moments: These replace the moments that the optimizer computes.
     """
-    first = build()
-    if not (_is_unmodified(first[0]) and _fits(first[0], memory, p)):
+    first = build(0)
+    if not _is_unmodified(first[0]):
+        return None
+    block = blocks.BLOCK if memory else blocks.BLOCK // 2  # a first step also holds the states that torch creates
+    if not memory:
+        memory = _initial_memory(build, p.rows, alike=_class_of(create) is not None)
+    if not _fits(first[0], memory, p):
         return None
     stack = _Stack(p, change, memory, moments)
     stretches = stack.stretches()
     if change.is_cuda and 2 * len(stretches) > p.rows:  # blocks of single rows would take more launches
         return None
-    most = max(blocks.BLOCK, p.layout.d, change.numel() // GPU_CALLS) if change.is_cuda else blocks.BLOCK
+    most = max(blocks.BLOCK, p.layout.d, change.numel() // GPU_CALLS) if change.is_cuda else block
     calls = [*_calls(p.layout.sizes, stretches, most)]
 
     def part(start: int, stop: int) -> None:
-        optimizer, leaves = build() if start else first
+        optimizer, leaves = build(0) if start else first
         groups = _groups_by_place(optimizer, leaves)
         for call in calls[start:stop]:
             stack.step(optimizer, groups, call)
@@ -73,7 +95,18 @@ def step_stacked(build: Build, p: Params, change: Tensor, memory: Memory, moment
         part(0, len(calls))
     else:
         over_parts(part, len(calls))
-    return stack.after
+    return dict(sorted(stack.after.items(), key=lambda entry: place_of(entry[0])[0]))
+
+
+def _initial_memory(build: Build, rows: int, alike: bool) -> Memory:
+    """Return the options and states of new optimizers. Unless they are `alike`, each may have read its parameters."""
+    import torch
+
+    if alike:
+        starts = [memory_of(stores_of(*build(0)))] * rows
+    else:
+        starts = [memory_of(stores_of(*build(row))) for row in range(rows)]
+    return {name: torch.stack([start[name] for start in starts]) for name in starts[0]}
 
 
 @dataclass
@@ -103,8 +136,9 @@ class _Stack:
                 continue
             self.after[name] = tensor.contiguous()
             self._states[place][key] = self.after[name].view(self.p.rows, sizes[place])
-            if name in self.moments:
-                self._replacements[place][key] = self.moments[name].reshape(self.p.rows, sizes[place])
+        for name, moment in self.moments.items():
+            place, key = place_of(name)
+            self._replacements[place][key] = moment.reshape(self.p.rows, sizes[place])
 
     def stretches(self) -> list[tuple[int, int]]:
         """Return the start and stop of consecutive rows with equal counters. Churn and asynchrony make several."""
@@ -144,13 +178,21 @@ class _Stack:
         else:
             optimizer.step()
 
-        for (place, rows, _), (leaf, weights, change, views, state) in zip(call, tensors, strict=True):
+        for (place, rows, columns), (leaf, weights, change, views, state) in zip(call, tensors, strict=True):
             torch.sub(leaf, weights, out=change)
-            for key, view in views.items():
-                if state[key] is not view:
-                    view.copy_(state[key])
-            for key, name in self._counter_names[place].items():
-                self.after[name][rows] = state[key]
+            for key, tensor in state.items():
+                if key in COUNTERS:
+                    self._room(place, key, tensor, ())[rows] = tensor
+                elif tensor is not views.get(key):
+                    moment = self._room(place, key, tensor, self.p.layout.shapes[place])
+                    moment.view(self.p.rows, -1)[rows, columns] = tensor
+
+    def _room(self, place: int, key: str, like: Tensor, shape: tuple[int, ...]) -> Tensor:
+        """Return all replicas' tensor (rows, *shape) of a state. In the first step, the quickest thread creates it."""
+        name = f"{place} tensor {key}"
+        if name not in self.after:
+            self.after.setdefault(name, like.new_empty(self.p.rows, *shape))
+        return self.after[name]
 
 
 def _calls(sizes: tuple[int, ...], stretches: list[tuple[int, int]], most: int) -> Iterator[list[_Block]]:
@@ -183,6 +225,12 @@ def _groups_by_place(optimizer: Any, leaves: list[Tensor]) -> list[list[dict[str
     return [*groups.values()]
 
 
+def _class_of(create: object) -> type | None:
+    """Return the class that `create` instantiates; None for a function."""
+    kind = create.func if isinstance(create, partial) else create
+    return kind if isinstance(kind, type) else None
+
+
 def _is_elementwise(kind: type) -> bool:
     from torch import optim
 
@@ -207,8 +255,6 @@ def _fits(optimizer: Any, memory: Memory, p: Params) -> bool:
     shapes = p.layout.shapes
     options = {}
     for place, group in enumerate(optimizer.param_groups, len(shapes)):
-        if group.get("fused"):  # its rounding depends on a number's position in the tensor
-            return False
         for key, value in group.items():
             if key != "lr" and type(value) in (bool, int, float):
                 options[place, key] = [value] * p.rows
@@ -219,6 +265,8 @@ def _fits(optimizer: Any, memory: Memory, p: Params) -> bool:
         if place < len(shapes) and key not in COUNTERS:
             if tensor.shape[1:] != shapes[place]:
                 return False
+        elif place < len(shapes) and type(optimizer).__name__ == "ASGD":  # torch itself waits for its counters
+            continue
         elif tensor.is_cuda:  # comparing the replicas would wait for the GPU
             return False
         elif place >= len(shapes):

@@ -9,7 +9,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from multiprocessing import get_context, parent_process
+from multiprocessing import get_context
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from threading import Thread
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, train_group
 from dsgd.backends.processes import pickled
 from dsgd.backends.restarts import Device, DeviceHealth, Restartable
+from dsgd.backends.signals import end_with_parent
 from dsgd.backends.supervisor import BackendError, PlaceLost
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
@@ -238,7 +239,7 @@ def _train(
 ) -> None:
     """Train the groups that the driver sends. The `known` plug-ins were run as they arrived."""
     leave_signals_to_parent()
-    Thread(target=_end_with_parent, daemon=True).start()
+    Thread(target=end_with_parent, daemon=True).start()
 
     import torch
 
@@ -265,9 +266,3 @@ def _train(
     with flags.applied(), on_cores(cores), recording as raised:
         while True:
             train_group(backend, RemoteGroup(pickle.loads(send(IDLE)), send), environment(device))
-
-
-def _end_with_parent() -> None:
-    if parent := parent_process():
-        parent.join()
-        os._exit(1)

@@ -269,7 +269,7 @@ class Actors:
         ]
         remove = partial(self._release, group)
         pairs = zip(handles, names, strict=True)
-        return [ActorPlace(handle, remove, self.silent, name, self.location) for handle, name in pairs]
+        return [ActorPlace(handle, group, remove, self.silent, name, self.location) for handle, name in pairs]
 
 
 def _told(resources: dict[str, float]) -> str:

@@ -14,7 +14,7 @@ from typing import Any
 
 from dsgd.backends.project.location import Location, pack, unpack, working_in
 from dsgd.backends.ray_cluster import head_answers, is_own_cluster
-from dsgd.backends.supervisor import BackendError, PlaceLost, failure_of
+from dsgd.backends.supervisor import LONGEST_PAUSE, BackendError, PlaceLost, failure_of
 from dsgd.backends.worker import Rank
 from dsgd.backends.worker_errors import anonymous, relative_frames
 from dsgd.backends.worker_output import flush_output, output_to, read_output
@@ -72,18 +72,19 @@ class RayRank(Rank):
 
 
 class ActorPlace:
-    """A worker in a Ray actor. `remove` deletes its placement group; `silent` takes a node that does not answer."""
+    """A worker in a Ray actor. `remove` deletes its placement `group`; `silent` takes a node that does not answer."""
 
     def __init__(
         self,
         handle: Any,
+        group: Any,
         remove: Callable[[], None],
         silent: dict[str, Any],
         name: str,
         location: Location | None = None,
     ) -> None:
         self._handle, self._remove, self._silent, self.name = handle, remove, silent, name
-        self._location = location
+        self._group, self._location = group, location
         self._at: Whereabouts | None = None
         self._output, self._output_read = b"", 0
         self._asked_where = self.ask("whereabouts")
@@ -96,6 +97,8 @@ class ActorPlace:
     def ask(self, method: str, *arguments: Any) -> Callable[[float], Any]:
         start = self._output_read
         reference = self._handle.call.remote(method, pack(arguments, self._location), self._location, start)
+        if method != "ping":
+            self._latest = reference
 
         def answered(seconds: float) -> Any:
             import ray
@@ -113,6 +116,17 @@ class ActorPlace:
             return answer
 
         return answered
+
+    def is_working(self, seconds: float) -> bool:
+        """True if the latest call goes on. Raise PlaceLost if the actor's second thread is silent for `seconds`."""
+        import ray
+
+        if ray.wait([self._latest], timeout=LONGEST_PAUSE)[0]:
+            return False
+        if self._at is None:  # Ray limits the setup of an environment, but waits for ever to replace a lost node
+            return head_answers() and ray.util.placement_group_table(self._group)["state"] == "CREATED"
+        self.ask("ping")(seconds)
+        return True
 
     def output(self) -> bytes:
         """Return the output that has arrived since the last call."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from multiprocessing import parent_process
 
 from dsgd.platforms import leave_signals_to_parent as leave_signals_to_parent
 from dsgd.platforms import signals_to_a_job
@@ -22,3 +24,10 @@ def children_shielded() -> Iterator[None]:
         yield
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def end_with_parent() -> None:
+    """Wait for the end of the process that has started this one, and then end this one."""
+    if parent := parent_process():
+        parent.join()
+        os._exit(1)

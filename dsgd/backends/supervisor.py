@@ -43,6 +43,9 @@ from topologies import blocks
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.005, 0.1  # seconds between two reports
 TO_SPEAK_UP = 0.2  # seconds
+SHORT_START = 5.0  # seconds; a request to stop lets such a start finish, so that the run saves a checkpoint
+FIRST_NOTICE, BETWEEN_NOTICES = 30.0, 120.0  # seconds of a slow start
+LOADING = "loading the data and building the model"
 NCCL_REMEDY = "NCCL_P2P_DISABLE=1 in the workers' environment often helps, and `dsgd doctor --gpu` shows what works"
 
 
@@ -91,11 +94,23 @@ class FleetTraits:
 
 
 @dataclass(frozen=True)
+class PlaceTraits:
+    """The optional method of a worker's handle that tells a slow worker from a lost one.
+
+    `is_working(seconds)` waits a moment for the latest call, and returns True if the worker is alive and still at it.
+    It may wait so many seconds for a sign of life, and raise PlaceLost.
+    """
+
+    is_working: Callable[[float], bool] = lambda seconds: False
+
+
+@dataclass(frozen=True)
 class Terms:
     """The number of workers, their timeouts, and how many losses a run survives.
 
     Each of `count` workers has `threads` threads. A silent worker is lost after `timeout` seconds, or `start_timeout`
-    while it starts. The run fails after more than `restarts` losses without a new checkpoint between them. With
+    while it starts; one that loads its data or its environment is not silent.
+    The run fails after more than `restarts` losses without a new checkpoint between them. With
     `patience`, a gossip step skips a worker that is late by so many seconds, and counts it. The trial of NCCL may take
     `trial_timeout` seconds. If it fails, the run goes on with gloo, unless it `insists` on its carrier. With `least`,
     a run starts on as few workers if there is no room for more, and never continues on fewer. `remote`
@@ -415,6 +430,7 @@ class NumberedWorker:
     def __init__(self, place: Place, number: int, nodes: ClusterNodes) -> None:
         self.place, self.nodes = place, nodes
         self.host = place.host
+        self.is_working = declared(PlaceTraits, place).is_working
         self.name = nodes.name(number, place.host)
 
     def end(self) -> None:
@@ -446,13 +462,16 @@ class Attempt:
 
     def __init__(self, places: Sequence[Place], terms: Terms, run: Run, audience: Audience, session: Session) -> None:
         self.began = time.perf_counter()
+        self.terms, self.audience = terms, audience
+        self.run, self.session = run, session
+        self._next_notice = FIRST_NOTICE
+        self._is_loading = True
+        located = [lambda seconds, place=place: place.host for place in places]
+        hosts = self._awaited(places, located, "starting, or setting up the runtime environment")
         # Blocks with near numbers are neighbours, and Ray does not number the actors of a node together.
-        hosts = [place.host for place in places]
         places = sorted(places, key=lambda place: hosts.index(place.host))
         self.places = [NumberedWorker(place, k, session.nodes) for k, place in enumerate(places)]
         session.echo.follow({k: declared(OutputTraits, place).output for k, place in enumerate(places)})
-        self.terms, self.audience = terms, audience
-        self.run, self.session = run, session
         self.blocks = blocks(run.schedule, len(places))
         self._stop_asked = False
 
@@ -517,13 +536,12 @@ class Attempt:
         answers = [
             place.ask("begin", job, k, place.host, (host, port), template) for k, place in enumerate(self.places)
         ]
-        for answer in answers:
-            answer(terms.start_timeout)
+        self._awaited(self.places, answers, "receiving the run")
         return time.perf_counter() - self.began
 
     def _check_versions(self) -> None:
         own = hello()
-        for worker, other in zip(self.places, self._asked("hello", self.terms.start_timeout), strict=True):
+        for worker, other in zip(self.places, self._asked_patiently("importing modules", "hello"), strict=True):
             try:
                 check_versions([own, other])
             except VersionError as error:
@@ -548,8 +566,8 @@ class Attempt:
         """Let the workers connect by NCCL and try it. Raise NcclFailed unless it works for all of them in time."""
         seconds = self.terms.trial_timeout
         try:
-            for answer in [place.ask("try_nccl", job, k, place.host, store) for k, place in enumerate(self.places)]:
-                answer(self.terms.start_timeout)
+            answers = [place.ask("try_nccl", job, k, place.host, store) for k, place in enumerate(self.places)]
+            self._awaited(self.places, answers, "receiving the run")
             until = time.monotonic() + seconds
             while True:
                 outcomes = [report.outcome for report in self._asked("report", self.terms.timeout)]
@@ -570,14 +588,12 @@ class Attempt:
     def _introduce(self) -> None:
         """Send the plug-ins to all workers before any object that uses their classes."""
         if plugins := carried():
-            for answer in [worker.ask("know", plugins) for worker in self.places]:
-                answer(self.terms.start_timeout)
+            self._asked_patiently("running your files", "know", plugins)
 
     def _check_data(self) -> None:
         """Raise BackendError if a worker reads other data or files than this process under the same names."""
         expected = self.session.data_checks.expected(self.run, self.terms.remote)
-        for answer in [worker.ask("check_data", self.run, expected, TorchFlags.current()) for worker in self.places]:
-            answer(self.terms.start_timeout)
+        self._asked_patiently("loading the data", "check_data", self.run, expected, TorchFlags.current())
 
     def _check_storage(self) -> None:
         """Raise BackendError if a worker cannot use the shared storage. A restart waits for the end of an outage."""
@@ -615,6 +631,9 @@ class Attempt:
             _raise_failure(self.places, outcomes, self._completed)
             if len(ended) == len(outcomes):
                 return ended
+            if loading := [k for k, report in enumerate(reports) if report.is_loading]:
+                self._note_wait(loading, LOADING)
+            self._is_loading = bool(loading)
             self._pass_on_stop()
             saved = self.audience.world
             if saved and saved.step > before and not (saved.last or ended or self._stop_asked) and can_grow():
@@ -624,7 +643,11 @@ class Attempt:
 
     def _reports(self) -> list[Report]:
         """Collect the reports of all workers and pass them to the audience."""
-        reports: list[Report] = self._asked("report", self.terms.timeout)
+        reports: list[Report]
+        if self._is_loading:  # a reader that holds Python's global lock delays the report
+            reports = self._asked_patiently(LOADING, "report")
+        else:
+            reports = self._asked("report", self.terms.timeout)
         self.session.echo.poll()
         for report in reports:
             self.audience.hear(report, self._fetch)
@@ -642,6 +665,32 @@ class Attempt:
         """Call a method on all workers and return the answers. PlaceLost names a worker that does not answer."""
         answers = [worker.ask(method) for worker in self.places]
         return [answer(timeout) for answer in answers]
+
+    def _asked_patiently(self, activity: str, method: str, *arguments: Any) -> list[Any]:
+        """Call a method on all workers and return the answers, however long the user's code or data take."""
+        return self._awaited(self.places, [worker.ask(method, *arguments) for worker in self.places], activity)
+
+    def _awaited(self, places: Sequence[Place], answers: Sequence[Callable[[float], Any]], activity: str) -> list[Any]:
+        """Return the answers to the workers' latest calls. Only a worker that shows no sign of life times out."""
+        seconds = max(self.terms.start_timeout, self.terms.timeout)
+        while busy := [k for k, place in enumerate(places) if declared(PlaceTraits, place).is_working(seconds)]:
+            for k, place in enumerate(places):
+                if k not in busy:  # its failure or its loss must not wait for the others
+                    answers[k](seconds)
+                    place.ask("ping")(seconds)
+            self.session.echo.poll()
+            self._note_wait(busy, activity)
+        return [answer(seconds) for answer in answers]
+
+    def _note_wait(self, workers: Sequence[int], activity: str) -> None:
+        """Say now and again what these workers do. Raise Stopped if the run is to stop: it has nothing to save yet."""
+        waited, keeper = time.perf_counter() - self.began, self.audience.keeper
+        if waited >= SHORT_START and keeper and keeper.stopping():
+            raise Stopped(self.audience.kept_step)
+        if waited >= self._next_notice:
+            self._next_notice = waited + BETWEEN_NOTICES
+            who = f"worker {workers[0]} is" if len(workers) == 1 else f"workers {', '.join(map(str, workers))} are"
+            self.audience.scaling(f"after {waited:.0f} s, {who} still {activity}")
 
 
 def _raise_failure(

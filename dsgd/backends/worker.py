@@ -65,7 +65,7 @@ Carrier = Literal["gloo", "nccl"]
 class Job:
     """The instructions for all workers of a run: the run, which worker holds which replicas, and how they communicate.
 
-    A peer that is silent for `timeout` seconds is lost. All workers must be ready within `start_timeout`. With
+    A peer that is silent for `timeout` seconds is lost. The store must answer within `start_timeout`. With
     `patience`, a gossip step skips a peer that is late by so many seconds. A checkpoint is saved every `keep_every`
     steps; 0 saves one only when the run is stopped. With `keeps_last` one is saved before the last measurement.
     The workers train under `flags`, and take `memory` for their available bytes, by default those of the process
@@ -130,6 +130,7 @@ class Report:
     step: int
     news: tuple[tuple[str, tuple[Any, ...]], ...]
     outcome: Outcome | None
+    is_loading: bool = False  # its data or its model
 
 
 class VersionError(RuntimeError):
@@ -170,6 +171,7 @@ class Sitting:
         self.step = 0
         self.news: list[tuple[str, tuple[Any, ...]]] = []
         self.outcome: Outcome | None = None
+        self.is_loading = True
 
     def tell(self, method: str, *arguments: Any) -> None:
         with self.lock:
@@ -182,7 +184,7 @@ class Sitting:
     def report(self) -> Report:
         with self.lock:
             news, self.news = tuple(self.news), []
-            return Report(self.step, news, self.outcome)
+            return Report(self.step, news, self.outcome, self.is_loading)
 
 
 class Rank:
@@ -198,6 +200,9 @@ class Rank:
     def hello(self) -> Hello:
         load_torch()  # now all workers do it at the same time
         return hello()
+
+    def ping(self) -> None:
+        """Show that this worker is alive."""
 
     def know(self, plugins: Sequence[Plugin]) -> None:
         """Accept the plug-ins. Unpickling them has already run the files and defined their classes."""
@@ -375,9 +380,9 @@ def _trained(
     if device.type == "cuda":
         torch.cuda.set_device(device)
         timesheet.synchronize = torch.cuda.synchronize
-    job.run.task.data.load()
     transport = _transport(sitting, job, me, host, meeting)
     communicator = Distributed(job.blocks, transport, job.patience)
+    job.run.task.data.load()
     if world and world.read_rows:
         world = share_of(job.run, world, communicator.rows)
         communicator.await_all()
@@ -389,7 +394,8 @@ def _trained(
     replicas = job.run.n if shared else len(job.blocks[me])
     if not (shared and me) and (tight := room.judge(job.run, replicas, simulation.network.layout)):
         sitting.tell("tight", tight)
-    communicator.await_all()  # the estimate of a large model can take longer than the timeout
+    sitting.is_loading = False
+    communicator.await_all()  # the data, or the estimate of a large model, can take longer than the timeout
     with side_by_side(threads_for(simulation.multiplications)):
         keeper = (_LastKeeper if job.keeps_last else _Keeper)(sitting, job, communicator)
         result = simulate(simulation, ((_Asker if job.asks_to_stop else _Teller)(keeper),), world, keeper)
@@ -418,9 +424,9 @@ def _transport(sitting: Sitting, job: Job, me: int, host: str, meeting: Any) -> 
     store: Store = store_at(meeting[0], meeting[1], job.timeout) if isinstance(meeting, tuple) else meeting
     try:
         store.set(f"ready {me}", "")
-        store.wait([f"ready {k}" for k in range(len(job.blocks))], timedelta(seconds=job.start_timeout))
+        store.wait([f"ready {k}" for k in range(len(job.blocks))], timedelta(days=30))  # the supervisor watches them
     except RuntimeError as error:
-        raise PeerLost(f"not all {len(job.blocks)} workers were ready within {job.start_timeout:g} s") from error
+        raise PeerLost(f"worker 0 was lost before all {len(job.blocks)} workers were ready") from error
     if job.carrier == "gloo":
         return Gloo(store, me, len(job.blocks), host, job.peer_timeout)
     assert sitting.transport

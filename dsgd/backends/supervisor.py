@@ -109,8 +109,7 @@ class Terms:
     """The number of workers, their timeouts, and how many losses a run survives.
 
     Each of `count` workers has `threads` threads. A silent worker is lost after `timeout` seconds, or `start_timeout`
-    while it starts; one that loads its data or its environment is not silent.
-    The run fails after more than `restarts` losses without a new checkpoint between them. With
+    while it starts. The run fails after more than `restarts` losses without a new checkpoint between them. With
     `patience`, a gossip step skips a worker that is late by so many seconds, and counts it. The trial of NCCL may take
     `trial_timeout` seconds. If it fails, the run goes on with gloo, unless it `insists` on its carrier. With `least`,
     a run starts on as few workers if there is no room for more, and never continues on fewer. `remote`
@@ -168,7 +167,7 @@ def supervise(
             return result
         except Diverged as error:
             session.end_workers()  # the tracer needs their memory
-            tracer.explain(error, "cpu" if terms.device == "cpu" else "auto")
+            tracer.explain(error, terms.device, elsewhere=terms.remote)
             raise
         except NcclFailed as failure:
             audience.stop_if_wished(str(failure))
@@ -643,9 +642,8 @@ class Attempt:
 
     def _reports(self) -> list[Report]:
         """Collect the reports of all workers and pass them to the audience."""
-        reports: list[Report]
         if self._is_loading:  # a reader that holds Python's global lock delays the report
-            reports = self._asked_patiently(LOADING, "report")
+            reports: list[Report] = self._asked_patiently(LOADING, "report")
         else:
             reports = self._asked("report", self.terms.timeout)
         self.session.echo.poll()

@@ -4,16 +4,20 @@ import pickle
 import re
 from dataclasses import dataclass
 from functools import partial, partialmethod
+from itertools import count
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 import torch
 from torch import nn
 
 import dsgd
-from dsgd.backends import tracing
+from dsgd.backends import supervisor, tracing
 from dsgd.backends.local import LocalBackend
 from dsgd.errors import ConfigError
 from dsgd.training.engine.divergence.repetition import Repetition
+from tests.helpers.fleets import Kept
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]
 thorough = partial(pytest.param, marks=pytest.mark.thorough)
@@ -233,6 +237,24 @@ def test_a_long_run_is_repeated_from_its_checkpoint(tmp_path, monkeypatch, capsy
     monkeypatch.setattr(tracing.Tracer, "explain", partialmethod(tracing.Tracer.explain, seconds=600))
     assert facts(error_of(run, out=out, resume=True)) == facts(error)
     assert "repeating the steps to find the cause" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("device", "remote", "searched_on", "gives_up"),
+    [("cuda:2", False, "cuda:2", False), ("cuda", True, "cpu", True), ("cpu", True, "cpu", False)],
+    ids=["processes", "ray", "ray on CPUs"],
+)
+def test_after_workers_the_search_takes_no_other_gpu(monkeypatch, device, remote, searched_on, gives_up):
+    """The workers have trained for 30 s, and each look at the clock takes as long."""
+    run, devices, clock = dsgd.Run(task=data(), model=Log, n=4, batch_size=4, steps=4), [], count(0, 30)
+    monkeypatch.setattr(supervisor._Supervisor, "train_on", Mock(side_effect=dsgd.Diverged("diverged", 3)))
+    monkeypatch.setattr(tracing, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+    monkeypatch.setattr(tracing, "torch_device", lambda name: devices.append(name) or torch.device("cpu"))
+    with pytest.raises(dsgd.Diverged) as caught:
+        supervisor.supervise(Kept([]), supervisor.Terms(0, device, remote=remote), run)
+    assert devices == [searched_on]
+    assert ("given up" in str(caught.value)) == gives_up
+    assert ("given up at step 2 after a minute on the driver's CPU" in str(caught.value)) == gives_up
 
 
 def test_the_folder_gives_the_history_and_the_cause(tmp_path, capsys, dsgd_command):

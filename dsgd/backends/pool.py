@@ -15,6 +15,7 @@ from multiprocessing.process import BaseProcess
 from threading import Thread
 from typing import TYPE_CHECKING, Any
 
+from dsgd.backends.devices import hiding_gpus
 from dsgd.backends.groups import Group, Receiver, RemoteGroup, train_group
 from dsgd.backends.processes import pickled
 from dsgd.backends.restarts import Device, DeviceHealth, Restartable
@@ -22,6 +23,7 @@ from dsgd.backends.signals import end_with_parent
 from dsgd.backends.supervisor import BackendError, PlaceLost
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.heap import keep_freed_memory
+from dsgd.ensemble.process_state import PROCESS_STATE
 from dsgd.ensemble.threads import on_cores, usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import OtherModel
@@ -71,7 +73,7 @@ def train_in_pool(
     pool = _Pool(groups, stopping, setup, gpus, count)
     try:
         while pool.has_work():
-            pool.start_workers()
+            pool.start_workers(on_cpu=device == "cpu")
             for pipe in wait([*pool.workers], timeout=1):
                 pool.serve(pool.workers[pipe])
     finally:
@@ -119,7 +121,7 @@ class _Pool:
         training = any(worker.group for worker in self.workers.values())
         return training or (bool(self.waiting) and not self.stopping())
 
-    def start_workers(self) -> None:
+    def start_workers(self, on_cpu: bool) -> None:
         """Start a worker for each waiting group, as far as the usable devices have room."""
         context = get_context("spawn")
         starting = sum(worker.group is None for worker in self.workers.values())
@@ -131,7 +133,7 @@ class _Pool:
                 return
             ours, theirs = context.Pipe()
             process = context.Process(target=_work, args=(theirs, device))
-            with _sleeping_threads(), blocking_interrupts():
+            with PROCESS_STATE, hiding_gpus(on_cpu), _sleeping_threads(), blocking_interrupts():
                 process.start()
             theirs.close()
             self.workers[ours] = _Worker(process, ours, device)

@@ -264,7 +264,7 @@ class Actors:
                 max_concurrency=2,
                 max_restarts=0,
                 scheduling_strategy=PlacementGroupSchedulingStrategy(group, placement_group_bundle_index=k),
-            ).remote()
+            ).remote(on_cpu=not self.needs.gpus)
             for name, k in zip(names, sorted(nodes, key=nodes.get), strict=True)  # the supervisor ranks node by node
         ]
         remove = partial(self._release, group)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dsgd.backends.data_check import check_data
+from dsgd.backends.devices import hiding_gpus
 from dsgd.backends.groups import Environment, Outcome, RemoteGroup, Start, train_group
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.project.location import Location, unpack, working_in
@@ -48,7 +49,7 @@ def train_in_task(packed: bytes, index: int, setup: TaskSetup) -> tuple[BackendE
     at = whereabouts()
     link = _Link(setup.mailbox, index, at.log)
     name, node = link.ask("whereabouts", vars(at))
-    with output_to(at.log), working_in(setup.location) as root:
+    with output_to(at.log), hiding_gpus(setup.device == "cpu"), working_in(setup.location) as root:
         try:
             failure, has_failed_run = None, _train(packed, root, setup, link, name, node)
         except Exception as error:

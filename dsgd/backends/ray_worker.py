@@ -12,6 +12,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
+from dsgd.backends.devices import hiding_gpus
 from dsgd.backends.project.location import Location, pack, unpack, working_in
 from dsgd.backends.ray_cluster import head_answers, is_own_cluster
 from dsgd.backends.supervisor import LONGEST_PAUSE, BackendError, PlaceLost, failure_of
@@ -47,11 +48,12 @@ def whereabouts() -> Whereabouts:
 class RayRank(Rank):
     """A worker that knows on which node it runs. Its process is its own, and stays in the user's project."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_cpu: bool) -> None:
         super().__init__()
         self._at = whereabouts()
         self._lasting = ExitStack()
         self._lasting.enter_context(output_to(self._at.log))
+        self._lasting.enter_context(hiding_gpus(on_cpu))  # Ray shows all GPUs to an actor that has reserved none
         self._root: str | None = None
         self._entering = Lock()
 

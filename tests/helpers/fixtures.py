@@ -1,6 +1,7 @@
 """The fixtures that all tests share. `tests/conftest.py` loads them into the processes that run tests."""
 
 import json
+import math
 import os
 import random
 import sys
@@ -63,6 +64,13 @@ def _one_parser():
 def _forked_workers():
     """A spawned worker would import torch again. Commands in processes of their own still spawn theirs."""
     with forking():
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _no_slow_starts():
+    """On a busy machine, the notice of a slow start would join a test's events, and a stop would skip a checkpoint."""
+    with patch.multiple("dsgd.backends.supervisor", FIRST_NOTICE=math.inf, SHORT_START=math.inf):
         yield
 
 

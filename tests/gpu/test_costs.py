@@ -46,7 +46,7 @@ def test_the_launches_of_a_torch_optimizer_do_not_grow_with_the_replicas(name):
     runs = (dsgd.Run(n=n, model="linear", batch_size=2, lr=0.01, metrics=(), **OPTIMIZERS[name]) for n in (16, 32))
     few, many = (costs(run)["step"] for run in runs)
     assert many.launches < few.launches + 16
-    assert many.waits == 0 or name == "ASGD"
+    assert many.waits == (few.waits if name == "ASGD" else 0)  # torch reads its counters, once per block
 
 
 @pytest.mark.parametrize(

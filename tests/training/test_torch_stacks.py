@@ -48,6 +48,13 @@ def patched(leaves, lr):
     return optimizer
 
 
+def with_momentum(leaves, lr):
+    optimizer = optim.SGD(leaves, lr, momentum=0.9, fused=True)
+    for leaf in leaves:
+        optimizer.state[leaf]["momentum_buffer"] = torch.ones_like(leaf)
+    return optimizer
+
+
 STACKED = {name: vars(optim)[name] for name in sorted(ELEMENTWISE)} | {
     "nesterov": partial(optim.SGD, momentum=0.9, nesterov=True, weight_decay=0.1, foreach=True),
     "amsgrad": partial(optim.Adam, amsgrad=True, maximize=True, weight_decay=0.1),
@@ -56,6 +63,7 @@ STACKED = {name: vars(optim)[name] for name in sorted(ELEMENTWISE)} | {
     "groups": by_shape,
     "fused": partial(optim.Adam, fused=True),
     "fused Adagrad": partial(optim.Adagrad, fused=True),
+    "fused with a state": with_momentum,
     "fused group": lambda leaves, lr: optim.SGD([{"params": leaves[1:], "fused": True}, {"params": leaves[:1]}], lr),
 }
 ONE_BY_ONE = {

@@ -52,8 +52,9 @@ def drop_gpu_options(optimizer: Any) -> list[str]:
         return []
     for group, key in product(optimizer.param_groups, dropped):
         group[key] = None  # fused=False would also turn off `foreach`
-    for state in optimizer.state.values():  # Adagrad's constructor has made its counters
-        state["step"] = state["step"].new_zeros((), device="cpu")
+    for state in optimizer.state.values():
+        if "step" in state:  # Adagrad's constructor has made its counters
+            state["step"] = state["step"].new_zeros((), device="cpu")
     return dropped
 
 

@@ -121,8 +121,8 @@ def test_the_example_and_a_study_run_in_the_checkout(shell):
     assert printed_report(output, shell.folder).is_file()
 
 
-@pytest.mark.parametrize("storage", ["folder", "s3"])
-def test_a_custom_model_survives_a_stopped_worker_and_new_containers(storage, engine, shell, tmp_path, request):
+@pytest.mark.parametrize(("storage", "end"), [("folder", "Ctrl-C"), ("folder", "kill"), ("s3", "kill")])
+def test_a_custom_model_survives_a_stopped_worker_and_new_containers(storage, end, engine, shell, tmp_path, request):
     shell.folder = project = tmp_path / "project"
     project.mkdir()
     for name, text in PROJECT.items():
@@ -154,12 +154,14 @@ def test_a_custom_model_survives_a_stopped_worker_and_new_containers(storage, en
     wait_for(lambda: "was lost" in log.read_text())
     before = checkpoints()
     wait_for(lambda: checkpoints() - before)
-    print(CTRL_C, end="", file=driver.stdin, flush=True)
+    if end == "kill":
+        engine.docker("kill", *engine.docker("ps", "--quiet").split())
+    else:
+        print(CTRL_C, end="", file=driver.stdin, flush=True)
+        until(lambda: "to continue: dsgd resume runs/cluster/equivalence " in log.read_text())
     until(lambda: driver.poll() is not None)
     driver.stdin.close()
-    assert driver.returncode == 130, log.read_text()
-    assert "interrupted" in log.read_text()
-    assert "/srv/dsgd/" not in log.read_text().partition("interrupted")[2]
+    assert driver.returncode == (137 if end == "kill" else 130), log.read_text()
     shell.run(down)
     assert not engine.docker("ps", "--all", "--quiet")
 

@@ -8,7 +8,6 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -132,29 +131,6 @@ def check_restart(containers, s3, tmp_path, dsgd_command):
         assert not [path for path in copy.rglob("*") if path.is_file() and b"made-up" in path.read_bytes()]
 
     return check
-
-
-def compose_config(*files, **env):
-    """Return what Compose makes of compose.yaml and further files. That needs no Docker daemon."""
-    if not shutil.which("docker-compose"):
-        pytest.skip("needs docker-compose; `make deployment` installs it")
-    env |= {"PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": TOKEN, "COMPOSE_FILE": ":".join(["compose.yaml", *files])}
-    env["PWD"] = str(DOCKER)
-    command = ["docker-compose", "--profile", "driver", "config", "--format", "json"]
-    return json.loads(subprocess.check_output(command, cwd=DOCKER, env=env))
-
-
-def test_the_compose_files_combine_and_s3_needs_its_settings():
-    env = {"STORAGE": "s3://bucket/name", "AWS_ACCESS_KEY_ID": "made-up", "AWS_SECRET_ACCESS_KEY": "made-up"}
-    config = compose_config("compose.gpu.yaml", "compose.s3.yaml", **env)
-    assert not config["networks"]["cluster"].get("internal")
-    assert " --storage=s3://bucket/name " in config["services"]["driver"]["command"][0]
-    assert "--storage" not in compose_config()["services"]["driver"]["command"][0]
-    given = config["services"]["driver"]["environment"]
-    assert given.keys() >= {"RAY_AUTH_MODE", "NVIDIA_VISIBLE_DEVICES", "AWS_ACCESS_KEY_ID"}
-    for missing in env:
-        with pytest.raises(subprocess.CalledProcessError):
-            compose_config("compose.s3.yaml", **env | {missing: ""})
 
 
 def test_a_rayjob_starts_without_workers_and_continues_on_a_new_cluster(containers, s3, check_restart, tmp_path):

@@ -1,7 +1,11 @@
 """What docker/ ships is locked, runs as nobody in particular, is pinned, and names commands that there are."""
 
+import json
+import os
 import re
 import shlex
+import shutil
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -131,6 +135,30 @@ def test_compose_asks_for_the_token_and_keeps_the_cluster_to_itself():
     assert written["secrets"] == {"ray_token": {"environment": "RAY_AUTH_TOKEN"}}
     assert written["networks"] == {"cluster": {"internal": True}}
     assert all(service["networks"] == ["cluster"] for service in written["services"].values())
+
+
+def compose_config(*files, **env):
+    """Return what Compose makes of compose.yaml and further files. That needs no Docker daemon."""
+    if not shutil.which("docker-compose"):
+        pytest.skip("needs docker-compose; `make deployment` installs it")
+    env |= {"PATH": os.environ["PATH"], "RAY_AUTH_TOKEN": "made-up", "COMPOSE_FILE": ":".join(["compose.yaml", *files])}
+    env["PWD"] = str(DOCKER)
+    command = ["docker-compose", "--profile", "driver", "config", "--format", "json"]
+    return json.loads(subprocess.check_output(command, cwd=DOCKER, env=env))
+
+
+@pytest.mark.thorough
+def test_the_compose_files_combine_and_s3_needs_its_settings():
+    env = {"STORAGE": "s3://bucket/name", "AWS_ACCESS_KEY_ID": "made-up", "AWS_SECRET_ACCESS_KEY": "made-up"}
+    config = compose_config("compose.gpu.yaml", "compose.s3.yaml", **env)
+    assert not config["networks"]["cluster"].get("internal")
+    assert " --storage=s3://bucket/name " in config["services"]["driver"]["command"][0]
+    assert "--storage" not in compose_config()["services"]["driver"]["command"][0]
+    given = config["services"]["driver"]["environment"]
+    assert given.keys() >= {"RAY_AUTH_MODE", "NVIDIA_VISIBLE_DEVICES", "AWS_ACCESS_KEY_ID"}
+    for missing in env:
+        with pytest.raises(subprocess.CalledProcessError):
+            compose_config("compose.s3.yaml", **env | {missing: ""})
 
 
 @pytest.mark.slow

@@ -323,7 +323,10 @@ def keep_token_private(make: bool = False) -> None:
 
 @contextmanager
 def settings(wanted: dict[str, str]) -> Iterator[None]:
-    """Set environment variables that the user has not set; afterwards restore them and all of Ray's."""
+    """Set environment variables that the user has not set; afterwards remove them and those that Ray added.
+
+    The user's authentication mode, which an open cluster overrules, is restored too.
+    """
     before = dict(os.environ)
     for name, value in wanted.items():
         os.environ.setdefault(name, value)
@@ -333,7 +336,8 @@ def settings(wanted: dict[str, str]) -> Iterator[None]:
         for name in os.environ.keys() - before.keys():
             if name in wanted or name.startswith("RAY_"):
                 del os.environ[name]
-        os.environ.update({name: value for name, value in before.items() if name.startswith("RAY_")})
+        if MODE in before:
+            os.environ[MODE] = before[MODE]
 
 
 def _token_file() -> Path:

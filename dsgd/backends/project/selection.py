@@ -69,6 +69,7 @@ class Selection:
         self._ours = {Path(import_module(name).__path__[0]).resolve() for name in OURS}  # the nodes have their own
         self._barred: dict[Path, bool] = {root: False}
         self._patterns: dict[Path, GitIgnoreSpec] = {}
+        # Each folder inherits the exclusions of its parent, so the root inherits `excludes`.
         self._exclusions = {root.parent: _anchored(root, [*filter(_is_pattern, excludes)])}
         # The project may be a part of a repository, whose .gitignore counts too.
         self._top = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)

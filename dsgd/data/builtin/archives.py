@@ -150,7 +150,10 @@ def _from_any_mirror(archive: Archive, target: Path) -> bytes:
 
 
 def _receive_with_retries(archive: Archive, mirror: str, name: str) -> bytes:
-    """Let pooch repeat the request after a broken connection. It cannot resume, so each attempt starts at byte 0."""
+    """Let pooch repeat the request after a broken connection. It cannot resume, so each attempt starts at byte 0.
+
+    `Pooch.fetch` has the same retries, but announces a download into the scratch folder.
+    """
     from pooch.core import stream_download
     from requests import HTTPError, Timeout
 

@@ -6,6 +6,7 @@ import re
 import signal
 import sys
 import threading
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -138,6 +139,33 @@ def test_a_worker_that_is_lost_during_the_wait_is_replaced(workers, small, tmp_p
     close(supervise(fleet, patient_terms(2), run, (seen, fleet.once_reading(lose))), CPU.train(run))
     (loss,) = losses(seen)
     assert re.search(rf"process {fleet.pids[victim]}\)? {reason}", loss)
+
+
+@dataclass(frozen=True)
+class ForkingDigits:
+    """Digits whose reader dies in a worker, after it has forked as `datasets` does for `num_proc`."""
+
+    folder: str
+    driver: int
+
+    def load(self):
+        if os.getpid() != self.driver:
+            if child := os.fork():
+                Path(self.folder, str(child)).touch()
+            else:
+                time.sleep(DEADLINE)
+            os._exit(1)
+        return Digits().load()
+
+
+def test_a_dead_worker_is_lost_while_its_children_hold_its_pipe(small, tmp_path):
+    try:
+        with pytest.raises(supervisor.BackendError, match="is gone"):
+            supervise(Forked(), patient_terms(1, restarts=0), small(task=ForkingDigits(str(tmp_path), os.getpid())))
+        assert [alive(file.name) for file in tmp_path.iterdir()] == [True]
+    finally:
+        for file in tmp_path.iterdir():
+            os.kill(int(file.name), signal.SIGKILL)
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["to verify", "to train"])

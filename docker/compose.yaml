@@ -74,6 +74,7 @@ services:
     entrypoint: [sh, -ec]
     command:
       - |
+        getent hosts head > /dev/null || { echo "the cluster is not running; start it by docker compose up" >&2; exit 1; }
         ray start --address=head:6379 --num-cpus=0 --num-gpus=0 --object-store-memory=500000000
         exec dsgd equivalence "${CONFIG:-docs/examples/ring.yaml}" backend=ray backend.address=auto backend.actors=${ACTORS:-4} \
             --out "runs/cluster/${EXPERIMENT:-equivalence}" ${STORAGE:+--storage=$STORAGE} ${OPTIONS:-}

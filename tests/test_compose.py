@@ -119,6 +119,7 @@ def test_the_example_and_a_study_run_in_the_checkout(shell):
     output = shell.run(readme_block("dsgd study"))
     shell.run(down)
     assert printed_report(output, shell.folder).is_file()
+    assert "the cluster is not running" in shell.run(f"! {lines[-1]} 2>&1")
 
 
 @pytest.mark.parametrize(("storage", "end"), [("folder", "Ctrl-C"), ("folder", "kill"), ("s3", "kill")])

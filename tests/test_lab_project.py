@@ -240,8 +240,13 @@ def test_a_slow_link_shows_as_waiting_for_its_worker(lab):
     if not shutil.which("tc"):
         pytest.skip("a rate limit needs tc (iproute2)")
     host, seconds = lab.cluster.workers[1], 60 * 2 * 4002 * 8 / 1e6  # two messages of 4,002 numbers per step
-    host.run("sh", "-c", "tc qdisc add dev eth0 root tbf rate 8mbit burst 4kb latency 500ms").check_returncode()
+    # Each peer gets half of 8 Mbit/s. TCP would share one limit unevenly, and then one peer waits for the other.
+    limits = ["tc qdisc add dev eth0 root handle 1: htb"]
+    for k, peer in enumerate((other for other in lab.cluster.workers if other is not host), start=1):
+        limits.append(f"tc class add dev eth0 parent 1: classid 1:{k} htb rate 4mbit burst 2kb cburst 2kb")
+        limits.append(f"tc filter add dev eth0 parent 1: protocol ip u32 match ip dst {peer.address} flowid 1:{k}")
     try:
+        host.run("sh", "-c", " && ".join(limits)).check_returncode()
         slow, others = worker_seconds(lab, *TABLE, "model=mlp", "model.widths=[500]", slow=host)
     finally:
         host.run("sh", "-c", "tc qdisc del dev eth0 root")

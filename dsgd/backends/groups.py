@@ -17,15 +17,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from dsgd.backends.processes import pickled
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
+from dsgd.ensemble.gauges import NotStackable
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.ensemble.timesheet import Spending
-from dsgd.errors import WORKER_TRACEBACK
+from dsgd.errors import WORKER_TRACEBACK, Diverged
 from dsgd.introspection.user_frames import PLACE, TRACE, describe_error, keep_trace, mark_step, place_of
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
@@ -71,17 +72,33 @@ class Group(Protocol):
 def train_group(backend: Any, group: Group, environment: Environment = None) -> None:
     """Train all passes of a group."""
     runs = group.runs
+    is_stacked = len(runs) > 1
     while start := group.begin(environment):
         try:
-            if len(runs) > 1:
+            if is_stacked:
                 saved = (start.worlds, start.keepers) if start.keepers else ()
                 outcomes = backend.train_pack(runs, start.observers, *saved)
             else:
-                own = (next(iter(start.worlds), None), *start.keepers) if start.keepers else ()
-                outcomes = [backend.train(runs[0], start.observers[0], *own)]
+                outcomes = [_train_alone(backend, run, start, index) for index, run in enumerate(runs)]
+        except NotStackable:
+            is_stacked = False
+            continue  # the pass begins again, as after a lost worker
         except Exception as error:
             outcomes = [error] * len(runs)
         group.end(outcomes)
+
+
+def _train_alone(backend: Any, run: Run, start: Start, index: int) -> Outcome:
+    """Train the run with this index in a pass."""
+    saved: tuple[Any, ...] = ()
+    if start.keepers:
+        if start.keepers[index] is None:
+            return Diverged("it only fills rows")
+        saved = (start.worlds[index] if start.worlds else None, start.keepers[index])
+    try:
+        return cast("Result", backend.train(run, start.observers[index], *saved))
+    except Exception as error:
+        return error
 
 
 def fail_group(group: Group, error: Exception) -> None:
@@ -173,6 +190,7 @@ class RemoteGroup:
         self._reported, self._stopping = time.monotonic(), False
 
     def begin(self, environment: Environment) -> Start | None:
+        self._calls = []  # those of an abandoned pass
         if (reply := self._ask("begin", environment)) is None:
             return None
         asks, worlds, keepers, large = reply

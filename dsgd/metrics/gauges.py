@@ -1,11 +1,12 @@
-"""Values that the gradient method reports about its last step, such as the length of its perturbation."""
+"""Values that the gradient method reports about its last step, and those that the algorithm logs."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from math import isnan
+from math import isfinite, isnan
 from typing import ClassVar
 
+from dsgd.ensemble.gauges import logged_column, logged_in
 from dsgd.metrics.metric import Snapshot, Values, check_every
 
 
@@ -27,6 +28,23 @@ class Gauges:
         check_every(self.every)
 
     def __call__(self, snapshot: Snapshot) -> Values:
-        # A replica that was absent in the last step has NaN.
-        means = {name: float(snapshot.peers.joined(gauge).nanmean()) for name, gauge in snapshot.gauges.items()}
+        means = {name: _mean(snapshot, name) for name in snapshot.gauges if not logged_column(name)}
         return {f"gauge_{name}": None if isnan(mean) else mean for name, mean in means.items()}
+
+
+@dataclass(frozen=True)
+class Logged:
+    """The columns of `State.log`. No run names this metric: it joins every evaluation of a state that has some."""
+
+    by_workers: ClassVar[bool] = True
+
+    every: int | None = None
+
+    def __call__(self, snapshot: Snapshot) -> Values:
+        means = {logged_column(name): _mean(snapshot, name) for name in logged_in(snapshot.gauges)}
+        return {column: mean if isfinite(mean) else None for column, mean in means.items()}
+
+
+def _mean(snapshot: Snapshot, name: str) -> float:
+    # A replica that was absent in the last step has NaN.
+    return float(snapshot.peers.joined(snapshot.gauges[name]).nanmean())

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 from importlib import import_module
 
+import numpy as np
 import pytest
 import torch
 from torch.utils._python_dispatch import _disable_current_modes
@@ -15,6 +16,8 @@ from benchmarks.gpu_counts import costs_of_workers, with_metrics
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
 from dsgd.models import ResNet18
 from dsgd.storage.bundled import shipped_package
+from tests.algorithms.test_logging import Logging
+from tests.helpers.own_algorithms import Leaky
 
 pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu")]
 
@@ -29,6 +32,20 @@ def test_the_default_step_is_a_dozen_launches_and_noise_a_few_more():
     assert plain.waits == noisy.waits == 0
     assert plain.launches <= 12
     assert noisy.launches <= plain.launches + 5
+
+
+def test_logging_waits_for_no_gpu_and_gives_the_numbers_of_the_cpu():
+    run = dsgd.Run(algorithm=Leaky(), model="linear", n=4, steps=3, dtype="float64", metrics=["consensus"])
+    assert costs(run)["step"].waits == 0
+    on_gpu, on_cpu = (dsgd.train(run, device=device).history[-1]["correction"] for device in ("cuda", "cpu"))
+    assert on_gpu == pytest.approx(on_cpu, rel=1e-10)
+
+
+def test_logging_numbers_of_the_host_waits_for_no_gpu():
+    def values(step, x):
+        return {"rate": step.at.lr, "array": np.ones(x.rows), "tensor": torch.ones(x.rows, device="cpu")}
+
+    assert costs(dsgd.Run(algorithm=Logging(values), model="linear", n=4, metrics=()))["step"].waits == 0
 
 
 OPTIMIZERS = {

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import torch
 
-from dsgd.ensemble import as_rows
+from dsgd.ensemble import as_rows, norm
 from dsgd.ensemble.perturbations import Noise
 
 
@@ -122,3 +122,27 @@ class Delayed:
         new = (step.mix(x, u) + (x + u) + step.mix(x, -g / 10) + old["x"]) / 4
         new += (old["older"] + old["mixed"] - old["g"] / 10 + mixed) / 4
         return state.remember("algorithm", {"x": x, "g": g, "u": u, "older": older, "mixed": mixed}).at(new)
+
+
+@dataclass(frozen=True)
+class Leaky:
+    """D² with a leaking correction. It `logs` the length of the correction: "each" replica's, their "mean", or not."""
+
+    beta: float = 0.5
+    logs: str = "each"
+    row_wise = True
+
+    def init(self, p):
+        return {"c": 0 * p}
+
+    def advance(self, state, step):
+        state, grads = step.estimate(state)
+        state, update = step.update(state, grads)
+        moved = state.params + update + state.recall("c")
+        mixed = step.mix(moved)
+        c = self.beta * state.recall("c") + (mixed - moved) / 2
+        if self.logs == "each":
+            state = state.log(correction=norm(c))
+        if self.logs == "mean" and step.at.step > 2:
+            state = state.log(correction=float(norm(c).mean()), rate=step.at.lr)
+        return state.keep(c=c).at((moved + mixed) / 2)

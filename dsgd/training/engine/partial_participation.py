@@ -17,6 +17,7 @@ import numpy as np
 from dsgd.algorithms import Consensus
 from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.allocator import blocks_of
+from dsgd.ensemble.gauges import GAUGES
 from dsgd.ensemble.objective import Objective
 from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
@@ -43,7 +44,6 @@ from topologies import MixingMatrix
 if TYPE_CHECKING:
     from torch import Tensor
 
-GAUGES = "gauges"
 ABSENCE = "links", "absent nodes", "links without absence"
 
 

@@ -9,13 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.data.partition import Indices
 from dsgd.declarations import declared
+from dsgd.ensemble.gauges import GAUGES, logged_in
 from dsgd.ensemble.params import finite
 from dsgd.ensemble.state import STATISTICS, World
 from dsgd.ensemble.transfers import to_device
-from dsgd.errors import InputError
+from dsgd.errors import InputError, KnobError
 from dsgd.gossip import Distributed, Quarantine
 from dsgd.metrics import Metric, Snapshot, Values
 from dsgd.metrics.accuracy import Accuracy
+from dsgd.metrics.gauges import Logged
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.peers import Peers, by_workers
 from dsgd.metrics.running_loss import LOSSES
@@ -76,7 +78,9 @@ def whole_snapshot(simulation: Simulation, world: World) -> Snapshot | None:
 
     params = state.params.like(counted(state.params.matrix))
     metrics = [declared(MetricTraits, metric) for metric in run.metrics]
-    noted = state.memory.get("gauges", {}) if any(metric.reads_gauges for metric in metrics) else {}
+    noted = state.memory.get(GAUGES, {})
+    if not any(metric.reads_gauges for metric in metrics):
+        noted = logged_in(noted)
     gauges = {name: counted(gauge) for name, gauge in noted.items()}
     statistics = counted(state.buffers[STATISTICS]) if state.buffers else None
     losses = counted(state.memory[LOSSES]["sums"]) if LOSSES in state.memory else None
@@ -123,7 +127,7 @@ def snapshot_here(simulation: Simulation, world: World, replicas: Sequence[int])
         run.seed,
         twins={name: twin.params.row(0) for name, twin in world.twins.items()},
         shards=None if is_baseline(run) else on_device(simulation.feed.sampler.shards),
-        gauges=state.memory.get("gauges", {}),
+        gauges=state.memory.get(GAUGES, {}),
         statistics=state.buffers.get(STATISTICS),
         twin_statistics=simulation.twins.statistics(world.twins, simulation.data.train),
         recalibrate=run.running_statistics == "recalibrate",
@@ -151,6 +155,8 @@ def columns_of(metric: Metric, found: object, taken: Collection[str]) -> Values:
         if not isinstance(column, str) or not _is_value(value):
             kind = type(value).__name__
             raise InputError(f"metric {name}: got {kind} for {column!r}; expected names, each with {VALUES}")
+        if column in taken and type(metric) is Logged:
+            raise KnobError("state.log", f"got {column}, which is a column of a metric; expected another name")
         if column in taken and column != REPLICA_ACCURACIES:
             raise InputError(f"metric {name}: got the column {column}, which is there already; expected another name")
     return {column: _without_tensors(value) for column, value in found.items()}

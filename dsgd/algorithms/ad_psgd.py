@@ -20,10 +20,30 @@ READ = "read"  # the memory of the model that each replica has read at its last 
 
 @dataclass(frozen=True)
 class AdPsgd(BuiltIn):
-    """Asynchronous: w_i, w_j = their mean, then w_i + u(g(what i read at its last event)).
+    """AD-PSGD: asynchronous D-SGD, in which a replica averages with one neighbour whenever it has a gradient.
 
-    A step is n such events, in the order that the run's `network` gives them. A fast node takes more gradients, so its
-    loss weighs more.
+        initially:
+            r = w    # r_i: the model that i read last
+            k = 0    # k_i: number of i's gradients
+        in each step:
+            for (i, j) in events(t):
+                g = grad_i(r_i)
+                v = u_i(g)
+                k_i = k_i + 1
+                if equal_weights:
+                    v = v (t + 1) / k_i
+                if k_i mod H == 0:
+                    w_i = w_j = (w_i + w_j) / 2
+                w_i = w_i + v
+                r_i = w_i
+
+    Lian et al. 2018, arXiv 1710.06952. `grad_i` uses replica i's next mini-batch, and `u_i` is its optimizer's update
+    at r_i, with the learning rate of step t.
+
+    `events(t)` are the next n events in simulated wall-clock time. In the event (i, j), replica i finishes a gradient,
+    and j is a neighbour drawn by the weights in row i of the mixing matrix. The run's `network` decides the order;
+    without one, each replica has one event per step, in an order drawn from the seed. A fast node takes more gradients,
+    so its loss weighs more.
 
     - `equal_weights`: divide each node's updates by its speed so far, so that all losses weigh the same
     """

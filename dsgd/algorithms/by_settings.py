@@ -23,7 +23,9 @@ NAMED: dict[str, dict[str, type[Algorithm]]] = {
 
 @dataclass(frozen=True)
 class DSgd:
-    """One of the six algorithms that two orders and three corrections make; a run records it by its own name.
+    """D-SGD or one of its five relatives, selected by update order and bias correction.
+
+    A run records the selected algorithm by its own name, under which its equations stand.
 
     - `order`: consensus mixes the parameters, adapt_then_combine the update too
     - `correction`: none; exact, which gives extra and exact_diffusion; or tracking, which gives diging and

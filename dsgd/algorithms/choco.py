@@ -26,12 +26,30 @@ ORDERS, STARTS = ("adapt_then_combine", "consensus"), ("common", "zero")
 
 @dataclass(frozen=True)
 class Choco(BuiltIn):
-    """v + gamma (W - I) known, v = w + u(g(w)), known += Q(v - known): only Q(v - known) is sent.
+    """CHOCO-SGD: gossip on public estimates of the replicas, which compressed messages keep up to date.
+
+        initially:
+            if start == "common":
+                x = w    # the neighbours' estimate of w
+            else:
+                x = 0
+        in each step:
+            g = grad(w)
+            v = w + u(g)
+            if gossip:
+                if order == "adapt_then_combine":
+                    x = x + Q(v - x)
+                if order == "consensus" and t > 0:
+                    x = x + Q(w - x)
+            w = v + gamma (W x - x)
+
+    Koloskova, Stich & Jaggi 2019, arXiv 1902.00340. Only the output of Q is sent. In place of its neighbours'
+    estimates, a replica stores its row of W x - x.
 
     - `compressor`: Q
-    - `gamma`: the step size of the consensus; too large a one diverges. None takes a cautious one for the compressor.
-    - `order`: adapt_then_combine sends the news of v, and consensus that of w, from before the update
-    - `start`: what neighbours know of a replica before the first message: the common start of all, or zero
+    - `gamma`: the step size of the consensus; too large a one diverges. None uses a cautious one for the compressor.
+    - `order`: adapt_then_combine sends a correction towards v, and consensus one towards w, from before the update
+    - `start`: the estimates before the first message: the common initial parameters, or zero
     """
 
     compressor: Compressor = field(default_factory=TopK)

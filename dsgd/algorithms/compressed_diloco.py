@@ -18,13 +18,33 @@ from dsgd.gossip.compression import Compressor, Quantized
 
 @dataclass(frozen=True)
 class CompressedDiloco(StreamingDiloco):
-    """DiLoCo's outer step with the mean of q, e = decay e + delta, q = Q(e), e = e - q, which is error feedback.
+    """DiLoCo or Streaming DiLoCo with compressed pseudo-gradients and error feedback.
+
+        initially:
+            s = w    # slow (outer) parameters
+            m = 0    # outer momentum buffer
+            e = 0    # compression error
+            P = H / fragments    # steps between gossip steps
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            f = fragment(floor(t / P) mod fragments)
+            if (t + 1 + delay) mod P == 0:
+                x = w[f]    # the fragment in flight
+            if (t + 1) mod P == 0:    # a gossip step
+                e[f] = decay e[f] + s[f] - x
+                q = Q(e[f])    # the message
+                e[f] = e[f] - q
+                delta = mean(q)    # pseudo-gradient
+                m[f] = momentum m[f] + delta
+                s[f] = s[f] - outer_lr (delta + momentum m[f])
+                w[f] = keep w[f] + (1 - keep) s[f]
 
     Thérien et al. 2025, arXiv 2505.23725. It needs the complete graph. With the compressor `identity` it is diloco, or
     streaming_diloco if it has several fragments or a delay. With momentum 0 it takes sparse_loco's step.
 
-    - `fragments`: the number of parts that take their outer steps in turn, as in streaming_diloco
-    - `delay`: a fragment is sent so many steps before its round ends
+    - `fragments`: the number of fragments; `fragment(k)` is as in streaming_diloco, and one fragment is the whole model
+    - `delay`: a fragment is sent so many steps before its outer step
     - `keep`: the fraction of the local model that an outer step leaves
     - `compressor`: Q; by default two bits per parameter, in blocks of 128
     - `decay`: the fraction of the error e that enters the next round; 0 is no error feedback

@@ -24,7 +24,11 @@ class Memoryless(BuiltIn):
 
 @dataclass(frozen=True)
 class Consensus(Memoryless):
-    """W w + u(g(w)): D-SGD (D-PSGD), with the gradient at the unmixed replica, applied to the mixed one.
+    """D-SGD (D-PSGD): mix the parameters, and add the update from the gradient at the unmixed ones.
+
+        in each step:
+            g = grad(w)
+            w = W w + u(g)
 
     For plain SGD it is W w - lr g. Lian et al. 2017 (arXiv 1705.09056); the D-SGD of Zhu et al. 2023
     (arXiv 2306.02913).
@@ -41,7 +45,14 @@ class Consensus(Memoryless):
 
 @dataclass(frozen=True)
 class AdaptThenCombine(Memoryless):
-    """W (w + u(g(w))): diffusion, Sayed 2014; on the complete graph it is centralized SGD."""
+    """Adapt-then-combine (ATC) diffusion: update the parameters, then mix them.
+
+        in each step:
+            g = grad(w)
+            w = W (w + u(g))
+
+    Sayed 2014. On the complete graph without local steps it is centralized SGD.
+    """
 
     facts = Facts("Sayed 2014, arXiv 1205.4220", checked="laws, other authors' code")
     plain_between = ignores_step = True
@@ -54,7 +65,15 @@ class AdaptThenCombine(Memoryless):
 
 @dataclass(frozen=True)
 class CombineThenAdapt(Memoryless):
-    """v + u(g(v)), v = W w: the gradient is taken at the mixed replica."""
+    """Combine-then-adapt (CTA) diffusion: mix the parameters, then take the gradient at the mixed ones.
+
+        in each step:
+            w = W w
+            g = grad(w)
+            w = w + u(g)
+
+    Sayed 2014. A gossip step mixes before its update, so a communication round ends with one unmixed update.
+    """
 
     facts = Facts("Sayed 2014, arXiv 1205.4220")
     mixes_first = ignores_step = True
@@ -68,7 +87,15 @@ class CombineThenAdapt(Memoryless):
 
 @dataclass(frozen=True)
 class Centralized(Memoryless):
-    """w + u(mean of all replicas' g): every replica takes the same step; no graph is used.
+    """Centralized (all-reduce) SGD: every replica follows the mean of all gradients, without a graph.
+
+        in each step:
+            g = mean(grad(w))
+            if clip_mean > 0:
+                g = g min(1, clip_mean / (norm(g) + 1e-6))
+            w = w + u(g)
+
+    It averages in every step.
 
     - `clip_mean`: the largest norm of the mean gradient, as `clip_grad_norm_` gives it under DDP; 0 sets no limit. The
       run's `clip_norm` clips each replica's gradient instead.

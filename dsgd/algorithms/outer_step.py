@@ -64,9 +64,21 @@ class _OuterStep(BuiltIn, ABC):
 
 @dataclass(frozen=True)
 class Diloco(_OuterStep):
-    """s - outer_lr (delta + momentum m), m = momentum m + delta: an outer step of SGD with Nesterov momentum.
+    """DiLoCo: local steps, then an outer step of SGD with Nesterov momentum.
 
-    Douillard et al. 2023, arXiv 2311.08105, algorithm 1, whose workers average with all others: take the complete
+        initially:
+            s = w    # slow (outer) parameters
+            m = 0    # outer momentum buffer
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            if gossip:
+                delta = s - W w    # pseudo-gradient
+                m = momentum m + delta
+                s = s - outer_lr (delta + momentum m)
+                w = s
+
+    Douillard et al. 2023, arXiv 2311.08105, algorithm 1, whose workers average with all others: use the complete
     graph, local_steps=500 and the optimizer adamw. With outer_lr 1 and momentum 0 it is Local SGD.
     """
 
@@ -84,9 +96,21 @@ class Diloco(_OuterStep):
 
 @dataclass(frozen=True)
 class Noloco(_OuterStep):
-    """s + m, m = momentum m - outer_lr delta: an outer step of SGD with heavy-ball momentum.
+    """NoLoCo: local steps, then an outer step of SGD with heavy-ball momentum.
 
-    Kolehmainen et al. 2025, arXiv 2506.10911, where random pairs average: take `schedule: random_matching`. The paper's
+        initially:
+            s = w    # slow (outer) parameters
+            m = 0    # outer momentum buffer
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            if gossip:
+                delta = s - W w    # pseudo-gradient
+                m = momentum m - outer_lr delta
+                s = s + m
+                w = s
+
+    Kolehmainen et al. 2025, arXiv 2506.10911, where random pairs average: use `schedule: random_matching`. The paper's
     two rates are equal, as in its code, so that one vector is sent.
     """
 
@@ -102,10 +126,28 @@ class Noloco(_OuterStep):
 
 @dataclass(frozen=True)
 class Slowmo(_OuterStep):
-    """s - outer_lr lr m, m = momentum m + delta / lr: momentum over communication rounds, in units of lr.
+    """SlowMo: local steps, then an outer step with slow momentum, in units of the learning rate.
 
-    Wang et al. 2019, arXiv 1910.00643, whose workers average with all others at the end of a round: take
-    the complete graph. The paper has one rate for a whole round. Where it changes within a round, lr is its mean.
+        initially:
+            s = w    # slow (outer) parameters
+            m = 0    # outer momentum buffer
+            r = 0    # mean of lr over the round
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            r = r + lr / H
+            if gossip:
+                delta = s - W w    # pseudo-gradient
+                if r > 0:
+                    m = momentum m + delta / r
+                    s = s - outer_lr r m
+                else:
+                    s = s - delta
+                w = s
+                r = 0
+
+    Wang et al. 2019, arXiv 1910.00643, whose workers average with all others at the end of a round: use the complete
+    graph. The paper has one learning rate for a whole round, for which r stands here.
     """
 
     outer_lr: float = 1.0

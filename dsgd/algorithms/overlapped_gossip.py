@@ -16,10 +16,19 @@ from dsgd.ensemble.state import Memory, State
 
 @dataclass(frozen=True)
 class OverlappedGossip(BuiltIn):
-    """w + (W - I) x after a communication round, x the parameters at its start, sent during the `local_steps`.
+    """Overlapped gossip: replicas send their parameters during the local steps, and mix them one round late.
 
-    After OLDSGD, arXiv 2601.01493. With one local step it is consensus. With more, negative eigenvalues of W lower the
-    stability threshold sharply; `topology.weights=lazy` has none.
+        initially:
+            x = w    # the parameters at the round's start
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            if gossip:
+                w = w + W x - x
+                x = w
+
+    After OLDSGD, arXiv 2601.01493. With H = 1 it is consensus. With more local steps, negative eigenvalues of W lower
+    the stability threshold sharply; `topology.weights=lazy` has none.
     """
 
     name = "overlapped_gossip"

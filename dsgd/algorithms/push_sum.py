@@ -46,12 +46,24 @@ def _may_lack_directions(topology: Topology) -> bool:
 
 @dataclass(frozen=True)
 class PushSum(BuiltIn):
-    """x / omega, x = W (omega w + u(g)), omega = W omega: D-SGD on any directed graph, also with packet loss.
+    """Stochastic gradient push (SGP): D-SGD by push-sum on any directed graph, also with packet loss.
 
-    Assran et al. 2019, arXiv 1811.10792 (SGP). With a doubly stochastic W it is adapt_then_combine.
+        initially:
+            omega = 1    # mass, one number per replica
+        in each step:
+            g = grad(w)
+            x = omega w + u(g)
+            if gossip:
+                a = (omega >= least_mass)    # 1 or 0 per replica
+                x = W (a x) + (1 - a) x
+                omega = W (a omega) + (1 - a) omega
+            w = x / omega
 
-    - `least_mass`: a replica whose mass omega is below it keeps all that it has. By default it is 0.1 if links can
-      fail, and else 1e-20, which gives the paper's algorithm
+    Assran et al. 2019, arXiv 1811.10792, algorithm 1, which has a = 1 and calls w the de-biased parameters z. The
+    columns of W sum to 1. With a doubly stochastic W it is adapt_then_combine.
+
+    - `least_mass`: a replica whose mass is below it sends nothing. By default it is 0.1 if links can fail, and else
+      1e-20, which gives the paper's algorithm
     """
 
     least_mass: float | None = None

@@ -21,14 +21,26 @@ from dsgd.gossip.compression import Compressor, QuantizedTopK
 
 @dataclass(frozen=True)
 class SparseLoco(BuiltIn):
-    """s - outer_lr (mean of q), q = Q(e), e = decay e + delta - q: each replica keeps what it has not sent.
+    """SparseLoCo: local steps, then an outer step along compressed pseudo-gradients, with error feedback.
 
-    Sarfi et al. 2025, arXiv 2508.15706. delta = s - w is what a replica's round of `local_steps` changed. Only changes
-    are sent, so all replicas must start alike and hear every message: it needs the complete graph. With the compressor
-    identity and outer_lr 1 it is Local SGD.
+        initially:
+            s = w    # slow (outer) parameters
+            e = 0    # compression error
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            if gossip:
+                e = decay e + s - w
+                q = Q(e)    # the message
+                e = e - q
+                s = s - outer_lr mean(q)
+                w = s
+
+    Sarfi et al. 2025, arXiv 2508.15706. Only changes are sent, so all replicas must start alike and receive every
+    message: it needs the complete graph. With the compressor identity and outer_lr 1 it is Local SGD.
 
     - `compressor`: Q; by default 128 of every 4,096 numbers of a tensor, with two bits each
-    - `decay`: the share of the error e that the next round finds; with 1 nothing is lost
+    - `decay`: the fraction of the error e that enters the next round; with 1 nothing is lost
     """
 
     compressor: Compressor = field(default_factory=QuantizedTopK)

@@ -28,12 +28,22 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Sparta(Memoryless):
-    """v = w + u(g(w)), then W v on a random fraction of the parameters, the same for all replicas.
+    """SPARTA: update the parameters, then mix a random fraction of them, the same in all replicas.
 
-    SPARTA, Beton et al. 2025, whose workers average with all others: take the complete graph. A message has the values
-    alone. With share 1 it is adapt_then_combine.
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            if gossip:
+                f = mask(t)
+                w[f] = W w[f]
 
-    - `share`: the share of the parameters that a gossip step mixes; at least one number
+    Beton et al. 2025, whose workers average with all others: use the complete graph. A message has the values alone.
+    With share 1 it is adapt_then_combine.
+
+    `mask(t)` is a set of max(1, round(share d)) coordinates, drawn uniformly without replacement from the run's seed
+    and t. `dsgd.algorithms.Sparta(share).mask(d, seed, t)` returns it.
+
+    - `share`: the fraction of the parameters that a gossip step mixes
     """
 
     share: float = 0.005

@@ -29,14 +29,34 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class StreamingDiloco(BuiltIn):
-    """DiLoCo's outer step on one fragment after another, then w = keep w + (1 - keep) s on that fragment.
+    """Streaming DiLoCo: the fragments of the model take DiLoCo's outer step in turn.
 
-    Douillard et al. 2025, arXiv 2501.18512. A round has `local_steps`, and every local_steps / fragments steps that of
-    one fragment ends. So a round sends the bytes of diloco, in smaller messages. With one fragment it is diloco.
+        initially:
+            s = w    # slow (outer) parameters
+            m = 0    # outer momentum buffer
+            P = H / fragments    # steps between gossip steps
+        in each step:
+            g = grad(w)
+            w = w + u(g)
+            f = fragment(floor(t / P) mod fragments)
+            if (t + 1 + delay) mod P == 0:
+                x = w[f]    # the fragment in flight
+            if (t + 1) mod P == 0:    # a gossip step
+                delta = s[f] - W x    # pseudo-gradient
+                m[f] = momentum m[f] + delta
+                s[f] = s[f] - outer_lr (delta + momentum m[f])
+                w[f] = keep w[f] + (1 - keep) s[f]
 
-    - `fragments`: the number of parts; each has whole, consecutive tensors, and the largest is as small as can be
-    - `delay`: a fragment is sent so many steps before its round ends, and these steps hide the transfer
-    - `keep`: the share of the local model that an outer step leaves; with 0 the steps of the delay are thrown away
+    Douillard et al. 2025, arXiv 2501.18512. A round sends the bytes of diloco, in smaller messages. With one fragment,
+    delay 0 and keep 0 it is diloco.
+
+    `fragment(k)` is the set of coordinates of fragment k = 0, 1, and so on. A fragment consists of whole, consecutive
+    tensors, in the order of `model.parameters()`. Of the splits whose largest fragment is as small as possible, dsgd
+    uses the one with the latest cuts.
+
+    - `fragments`: the number of fragments
+    - `delay`: a fragment is sent so many steps before its outer step, and these steps hide the transfer
+    - `keep`: the fraction of the local model that an outer step leaves; with 0 the steps of the delay are thrown away
     """
 
     fragments: int = 2

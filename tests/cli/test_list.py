@@ -74,6 +74,14 @@ def test_one_name_has_its_details(dsgd_command):
     assert "did you mean choco" in dsgd_command("list", "algorithms", "choko")[2]
 
 
+def test_the_equations_of_an_algorithm_keep_their_lines(dsgd_command):
+    out = dsgd_command("list", "algorithms", "consensus")[1]
+    lines = [line[len("description  ") :] for line in out.splitlines()]
+    first = lines.index("    in each step:")
+    assert lines[first + 1 : first + 3] == ["        g = grad(w)", "        w = W w + u(g)"]
+    assert out.endswith("Notation: docs/reference/algorithms.md\n")
+
+
 @pytest.mark.slow
 def test_studies_are_listed(dsgd_command):
     found = json.loads(dsgd_command("studies", "--json")[1])

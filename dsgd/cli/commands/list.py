@@ -49,4 +49,6 @@ def list_table(
         choice([entry.name for _, entry in found], name, "NAME")
         home, entry = next(pair for pair in found if pair[1].name == name)
         text = description(home, name)
-        output.show(asdict(entry) | {"description": text}, output.of_entry(entry, text), as_json)
+        notes = ["Notation: docs/reference/algorithms.md"] if home == "algorithms" else []
+        details = output.with_notes(output.of_entry(entry, text), notes)
+        output.show(asdict(entry) | {"description": text}, details, as_json)

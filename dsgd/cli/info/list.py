@@ -59,9 +59,15 @@ def entries(table: str) -> list[Entry]:
 
 
 def description(table: str, name: str) -> str:
-    """Return a component's docstring without its examples, with one line for each paragraph or list item."""
+    """Return a component's docstring without its examples, with one line for each paragraph, list item or equation."""
     text = (getdoc(TABLES[table][name]) or "").partition(">>>")[0].strip()
-    return re.sub(r"(?<=\S)\n(?!\n|- | +\w+: ) *", " ", text)
+    return "\n\n".join(map(_unwrapped, text.split("\n\n")))
+
+
+def _unwrapped(paragraph: str) -> str:
+    if paragraph.startswith("    "):  # a block of equations
+        return paragraph
+    return re.sub(r"(?<=\S)\n(?!- | +\w+: ) *", " ", paragraph)
 
 
 def _entry(name: str, part: Any, hidden: tuple[str, ...]) -> Entry:

@@ -184,7 +184,7 @@ def test_a_new_part_or_parameter_is_asked_for(monkeypatch):
     ]
 
 
-@pytest.mark.parametrize("file", ["simulator.py", "equations.py", "failures.py"])
+@pytest.mark.parametrize("file", ["simulator.py", "equations.py", "failures.py", "pseudocode.py"])
 def test_the_reference_imports_nothing_of_dsgd(file):
     nodes = list(ast.walk(ast.parse(Path(__file__).with_name(file).read_text())))
     modules = [node.module for node in nodes if isinstance(node, ast.ImportFrom)]

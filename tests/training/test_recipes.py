@@ -1,5 +1,6 @@
 """Each part of a training recipe gives the numbers of a plain PyTorch loop, on every backend and after resuming."""
 
+from collections import OrderedDict
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
@@ -242,3 +243,19 @@ class Forgetful(optim.SGD):
 def test_what_would_train_otherwise_than_it_says_is_refused(settings, message, small):
     with pytest.raises(UserError, match=message):
         dsgd.train(small(**settings))
+
+
+@pytest.mark.skipif(not hasattr(optim, "Muon"), reason="torch 2.9 brought Muon")
+@pytest.mark.parametrize(
+    ("pattern", "options", "message"),
+    [
+        ("*.weight", {}, r"^optimizer: got Muon for the parameter norm\.weight of shape \(8,\); expected "),
+        ("norm.weight", {}, r"^optimizer: got Muon for the parameter norm\.weight of shape \(8,\); expected "),
+        ("*.weight", {"momentum": -1.0}, r"got Muon, which fails \(ValueError: momentum"),
+    ],
+)
+def test_a_parameter_that_the_optimizer_rejects_is_named(pattern, options, message, small):
+    model = nn.Sequential(OrderedDict(flat=nn.Flatten(), hidden=nn.Linear(64, 8), norm=nn.RMSNorm(8)))
+    model.add_module("head", nn.Linear(8, 10))
+    with pytest.raises(UserError, match=message):
+        dsgd.train(small(model=model, optimizer=Grouped((pattern,), TorchOptimizer("Muon", options))))

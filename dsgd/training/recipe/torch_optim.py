@@ -283,6 +283,26 @@ def _check_parameters(optimizer: Any, given: list[Tensor], name: str) -> None:
         )
 
 
+def _check_shapes(create: Create, name: str, layout: Layout, failure: str) -> None:
+    """Raise KnobError if one parameter's shape causes a trial's `failure`, whose text describes a trial tensor."""
+    import torch
+
+    def failure_with(shape: tuple[int, ...]) -> str | None:
+        try:
+            create([torch.zeros(shape, dtype=torch.float64, requires_grad=True)], lr=SOME_LR)
+        except Exception as error:
+            return str(error)
+        return None
+
+    if failure_with((TRIAL_SIDE, TRIAL_SIDE)) is not None:
+        return
+    for parameter, shape, small in zip(layout.names, layout.shapes, small_layout(layout).shapes, strict=True):
+        if failure_with(small) == failure:
+            got = f"{name} for the parameter {parameter} of shape {tuple(shape)}"
+            wanted = f"only parameters that {name} accepts, such as matrices; select them with optimizer=grouped"
+            raise KnobError("optimizer", f"got {got}; expected {wanted}")
+
+
 def small_layout(layout: Layout) -> Layout:
     """Return the same names and axes with a few numbers, for a trial."""
     return Layout(layout.names, tuple(tuple(min(side, TRIAL_SIDE) for side in shape) for shape in layout.shapes))
@@ -310,6 +330,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
         except (KnobError, BdbQuit):
             raise
         except Exception as error:
+            _check_shapes(create, name, layout, str(error))
             wanted = "a torch optimizer that is created by (parameters, lr=...) and steps without a closure"
             raise InputError(f"got {name}, which fails ({type(error).__name__}: {error}); expected {wanted}") from error
     if any(one["lr"] == other["lr"] != 0 for one, other in zip(lasting.param_groups, slower.param_groups, strict=True)):

@@ -164,8 +164,8 @@ class Snapshot:
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
-        The mean model has `mean_statistics`, or with `recalibrate` the running statistics of 10,000 training examples.
-        The twins have their own. Of state in Python the mean model has that of the first replica.
+        The averaged model has `mean_statistics`, or with `recalibrate` the running statistics of 10,000 training
+        examples. The twins have their own. The averaged model takes its Python attributes from the first replica.
         """
         import torch
 

@@ -62,7 +62,7 @@ from dsgd.study.geometry import plot_landscapes as plot_landscapes
 from dsgd.study.geometry import plot_spectra as plot_spectra
 from dsgd.study.sweeps.criteria import Compared
 from dsgd.study.sweeps.tune import EACH
-from dsgd.study.sweeps.tune import Tuned
+from dsgd.study.sweeps.tuned import Tuned as Tuned
 from dsgd.training.engine.loop import Result as Result
 from dsgd.training.recipe.learning_rates import LearningRate
 from dsgd.training.recipe.losses import Loss
@@ -396,7 +396,7 @@ def tune(
     checkpoint_every: int = 0,
     storage: str | Path | None = None,
     confirm_on: Mapping[str, Sequence[Any]] | None = None,
-    search: str = "lr",
+    search: str | Sequence[str] = "lr",
     task: _Swept[Task | NamedTask | Data] = ...,
     model: _Swept[Model | NamedModel | nn.Module | Callable[..., nn.Module]] = ...,
     topology: _Swept[Schedule | NamedSchedule | Topology | nx.Graph[Any] | Array] = ...,
@@ -467,7 +467,7 @@ def tune(
     checkpoint_every: int = 0,
     storage: str | Path | None = None,
     confirm_on: Mapping[str, Sequence[Any]] | None = None,
-    search: str = "lr",
+    search: str | Sequence[str] = "lr",
     **values: Sequence[Any] | npt.NDArray[Any],
 ) -> Tuned: ...
 @overload

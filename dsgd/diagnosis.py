@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -70,6 +70,13 @@ class Symptom:
         return f"{self.name}: {self.evidence}; {self.remedy}"
 
 
+UNJUDGED = Symptom(
+    "not judged for oscillation",
+    "the check does not apply to this run's algorithm, local steps or metrics",
+    "their replicas may oscillate too",
+)
+
+
 def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     """Return the symptoms at the last evaluation. A diverged run has none, since it ends with an error.
 
@@ -92,10 +99,9 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     found, remedy = [], "try a lower lr"
     if attack not in (None, "none"):
         remedy = "try an aggregation rule that withstands the attack, or a lower lr"
-    can_oscillate = not personal and (algorithm is None or algorithm in CAN_OSCILLATE)
     # In local steps, non-IID replicas drift apart in steep directions too.
     excess = _excess_loss(rows, first) if config.get("local_steps", 1) == 1 else ""
-    if can_oscillate and (evidence := _runaway(rows, loss) or excess):
+    if _can_oscillate(config) and (evidence := _runaway(rows, loss) or excess):
         if algorithm == "consensus":  # if the loss rose, the learning rate may be too high for either order
             remedy = remedy.replace("try", f"try algorithm=adapt_then_combine{' and' if rose else ', or'}")
         found.append(Symptom(OSCILLATES, evidence, remedy))
@@ -108,6 +114,34 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     elif step >= PATIENCE and first - last < UNCHANGED * abs(first):
         found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
     return found
+
+
+def _can_oscillate(config: Mapping[str, Any]) -> bool:
+    algorithm = _part_name(config.get("algorithm"))
+    return not config.get("local_parameters") and (algorithm is None or algorithm in CAN_OSCILLATE)
+
+
+def is_judged(rows: Rows, config: Mapping[str, Any]) -> bool:
+    """Return True if both checks for oscillation apply to a run, or if it has no result that a mark could favour."""
+    if not rows or "diverged" in rows[-1]:
+        return True
+    has_losses = any(_curve(rows, f"{split}_loss_replicas_mean") for split in ("train", "test"))
+    has_curves = any(0 in _curve(rows, column) for column in LOSSES) and bool(_curve(rows, "trace_xi"))
+    return has_losses and has_curves and _can_oscillate(config) and config.get("local_steps", 1) == 1
+
+
+def with_unjudged(runs: Iterable[Sequence[Symptom]], judged: Callable[[int], bool]) -> list[list[Symptom]]:
+    """Return the symptoms of compared runs. If one oscillates, those that the checks skip get `UNJUDGED`.
+
+    `judged` answers for the run with an index. It may read files, so it is asked only where the answer matters.
+    """
+    compared = [[*symptoms] for symptoms in runs]
+    oscillates = [any(one.name == OSCILLATES for one in symptoms) for symptoms in compared]
+    if any(oscillates):
+        for index, symptoms in enumerate(compared):
+            if not oscillates[index] and not judged(index):
+                symptoms.append(UNJUDGED)
+    return compared
 
 
 def loss_explosion(rows: Rows) -> str:
@@ -166,15 +200,26 @@ def diagnose_folder(rows: Rows, folder: Path | None) -> list[Symptom]:
     """Diagnose a run by the configuration in its folder. Parsing is slow, so that of a healthy run is not read."""
     found = diagnose(rows, {})
     if folder and (found or _curve(rows, PERSONAL_LOSS)):
-        from dsgd.storage.run_folder import read_config  # training needs no YAML
-
-        with suppress(OSError, ValueError):  # the folder may be gone
-            return diagnose(rows, read_config(folder))
+        return diagnose(rows, _config_in(folder))
     return found
+
+
+def is_judged_folder(rows: Rows, folder: Path | None) -> bool:
+    """Return `is_judged` by the configuration in a run's folder."""
+    return is_judged(rows, _config_in(folder) if folder else {})
+
+
+def _config_in(folder: Path) -> Mapping[str, Any]:
+    from dsgd.storage.run_folder import read_config  # training needs no YAML
+
+    with suppress(OSError, ValueError):  # the folder may be gone
+        return read_config(folder)
+    return {}
 
 
 def count_symptoms(runs: Iterable[Sequence[Symptom]]) -> list[str]:
     """Return a sentence for each symptom and remedy, with the number of runs that have it."""
     runs = list(runs)
     counts = Counter((one.name, one.remedy) for symptoms in runs for one in symptoms)
-    return [f"{name} in {count} of {len(runs)} runs; {remedy}" for (name, remedy), count in counts.items()]
+    ordered = sorted(counts, key=lambda pair: pair[0] == UNJUDGED.name)
+    return [f"{name} in {counts[name, remedy]} of {len(runs)} runs; {remedy}" for name, remedy in ordered]

@@ -148,6 +148,11 @@ def quantity_of(column: str) -> Quantity:
     return next(fitting, Quantity())
 
 
+def is_test_column(text: str) -> bool:
+    """Return True if a column, or a target that names columns, is by its name a result on the test set."""
+    return bool(re.search(r"(?<![a-z])(test|perplexity|generalization_gap)(?![a-z])", text))
+
+
 def main_columns(wanted: Iterable[str], measured: Container[str]) -> list[str]:
     """Return the wanted columns that were measured. A privacy budget alone is no result, and gives none."""
     found = [name for name in dict.fromkeys(wanted) if name in measured]

@@ -12,7 +12,7 @@ from benchmarks.diagnosis import Reversals
 from dsgd.algorithms import ALL_ALGORITHMS
 from dsgd.algorithms.traits import is_built_in
 from dsgd.cli.results.sweep_tables import csv_of_runs
-from dsgd.diagnosis import CAN_OSCILLATE, OSCILLATES, ROSE, STALLED, diagnose
+from dsgd.diagnosis import CAN_OSCILLATE, OSCILLATES, ROSE, STALLED, UNJUDGED, diagnose, is_judged, with_unjudged
 from dsgd.reports.run import cards
 from dsgd.storage.run_record import read_record
 from dsgd.training.modifiers.aggregation import check_aggregation
@@ -56,6 +56,31 @@ def log(last, first=2.0):
 )
 def test_the_symptoms_of_a_log(rows, config, names):
     assert [one.name for one in diagnose(rows, config)] == names
+
+
+CALM = log(VALLEY | {"train_loss_replicas_mean": 0.5})
+
+
+@pytest.mark.parametrize(
+    ("rows", "config", "judged"),
+    [
+        (CALM, {"algorithm": "gradient_tracking"}, True),
+        (CALM, {"algorithm": {"name": "Leaky", "beta": 0.5}}, False),
+        (CALM, {"algorithm": "adapt_then_combine"}, False),
+        (CALM, {"local_steps": 4}, False),
+        (CALM, {"local_parameters": ["head.*"]}, False),
+        (log({LOSS: 0.5, "trace_xi": 0.6}), {}, False),  # without the replicas' loss
+        (CALM[1:], {}, False),
+        ([*CALM, {"step": 101, "diverged": 1.0}], {"algorithm": "ad_psgd"}, True),
+    ],
+)
+def test_a_run_that_the_check_skips_is_marked_only_beside_an_oscillating_one(rows, config, judged):
+    own, oscillating = diagnose(rows, config), diagnose(log(VALLEY), {})
+    assert with_unjudged([own, oscillating], lambda _: is_judged(rows, config)) == [
+        [UNJUDGED] * (not judged),
+        oscillating,
+    ]
+    assert with_unjudged([own, diagnose(log({LOSS: 3.0}), {})], lambda _: False)[0] == []
 
 
 def test_every_built_in_algorithm_is_known_to_oscillate_or_not():
@@ -187,11 +212,20 @@ def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_
             "adapt": False,
         }
     printed = [line for line in table.latex().splitlines() if not line.startswith("%")]
-    assert rf"$^\dagger$ In at least one run: {OSCILLATES}." in printed[-2]
+    assert rf"$^\dagger$ In at least one run: {OSCILLATES}." in printed[-3]
+    assert r"$^\ddagger$ Not judged for oscillation." in printed[-2]
+    unjudged = {text: "‡" if mark == "†" else "not judged" for text, mark in marks.items()} | {table.latex(): "ddagger"}
+    for text, mark in unjudged.items():
+        lines = [line.lstrip("| ") for line in text.splitlines()]
+        assert [line[:5] for line in lines if line[:5] in ("conse", "adapt") and mark in line] == ["adapt"]
+    for words in ("runs a", "compare a"):
+        assert UNJUDGED.name in dsgd_command(*words.split())[1]
+    assert "‡" not in str(found.tabulate(rows={"algorithm": ["adapt_then_combine"]}, flag=True))
     assert str(found.tabulate("test_accuracy_mean_model", "bytes_sent", flag=True).rows).count("†") == 1
     assert dsgd_command("report", "a")[0] == 0
     for text in (out, str(table), (tmp_path / "a/report.html").read_text(encoding="utf-8")):
         assert f"{OSCILLATES} in 1 of 2 runs; try {REMEDY}" in text
+        assert f"{UNJUDGED.name} in 1 of 2 runs" in text
 
 
 def test_an_attacked_report_shows_the_averaged_model_and_the_mean_accuracy(tmp_path):

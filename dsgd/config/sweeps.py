@@ -37,9 +37,10 @@ class Sweep:
         """Yield every combination; the last parameter changes fastest."""
         return (dict(zip(self.swept, values, strict=True)) for values in product(*self.swept.values()))
 
-    def overrides(self, choice: Choice) -> list[str]:
-        """Return the overrides with each swept parameter at its value in `choice`."""
-        return [f"{key}={choice[key]}" if (key := key_of(word)) in choice else word for word in self.words]
+    def overrides(self, choice: Mapping[str, Any]) -> list[str]:
+        """Return the overrides with each swept parameter at its value in `choice`. None leaves one out."""
+        words = [word for word in self.words if choice.get(key_of(word), "") is not None]
+        return [f"{key}={choice[key]}" if (key := key_of(word)) in choice else word for word in words]
 
     def fixed(self) -> list[str]:
         """Return the overrides that have one value."""

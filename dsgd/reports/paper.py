@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.digits import PLAIN, Unit
 from dsgd.reports.figures import COLOURS, INK, STYLE, Figure, rendered
-from dsgd.reports.formatting import symbols, without_controls
+from dsgd.reports.math_labels import formulas_in, in_figure
 from dsgd.reports.plots import (
     MARKERS,
     MOST_MARKERS,
@@ -179,6 +179,7 @@ def drawn(
     from matplotlib.figure import Figure as Drawing
 
     labels, scheme = labels or {}, panels[0].scheme
+    formulas = formulas_in(labels)
     places = [panel.place or (0, i) for i, panel in enumerate(panels)]
     rows, columns = (max(indices) + 1 for indices in zip(*places, strict=True))
     if width is None or isinstance(width, _Usual):
@@ -197,6 +198,7 @@ def drawn(
         _fill_all(every, panels, labels, styles)
         if has_legend or len(distinct_entries(every)) > 1:
             add_legend(every[0], distinct_entries(every), fontsize="small")
+        _draw_formulas(root_figure(every[0]), formulas)
         return root_figure(every[0])
 
     with mpl.rc_context():
@@ -228,11 +230,21 @@ def drawn(
             note = "\n".join(fill(text, int(width / CHARACTER)) for text in notes)
             drawing.suptitle(note, fontsize=6.5)
             lines += len(note.splitlines())
+        _draw_formulas(drawing, formulas)
         lines += _wrap_xlabels(drawing.axes, width / columns)
         drawing.set_figheight(height or tall + LINE * lines)
         room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS) / LETTER)
-        _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room)
+        _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room, formulas)
     return drawing
+
+
+def _draw_formulas(drawing: Drawing, formulas: Sequence[str]) -> None:
+    """Let matplotlib read the texts that have one of these formulas as mathematics. They are not wrapped."""
+    from matplotlib.text import Text
+
+    for text in drawing.findobj(Text) if formulas else ():
+        if any(formula in text.get_text() for formula in formulas):
+            text.set_parse_math(True)
 
 
 def given_axes(ax: object, panels: int) -> list[Axes]:
@@ -327,17 +339,20 @@ def _wrap_xlabels(every: Sequence[Axes], panel_width: float) -> int:
     """Break long x-labels to the width of their axes. Return the most lines that a label has gained."""
     letters = max(int((panel_width - Y_AXIS) / LETTER), 10)
     for axes in every:
-        if len(axes.get_xlabel()) > SHORT_LABEL:
+        if len(axes.get_xlabel()) > SHORT_LABEL and not axes.xaxis.label.get_parse_math():
             axes.set_xlabel(fill(axes.get_xlabel(), letters, break_long_words=False))
     return max(axes.get_xlabel().count("\n") for axes in every)
 
 
-def _wrap_labels(every: Sequence[Axes], across: int, upright: int) -> None:
+def _wrap_labels(every: Sequence[Axes], across: int, upright: int, formulas: Sequence[str]) -> None:
     """Break the titles and y-labels into lines, given the letters that fit along each."""
     for axes in every:
         # A title breaks only between its settings.
-        axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", axes.get_title("left"), re.S)))
-        axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
+        title = axes.get_title("left")
+        if not any(formula in title for formula in formulas):
+            axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", title, re.S)))
+        if not axes.yaxis.label.get_parse_math():
+            axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
 
 
 def _join_groups(every: Sequence[Axes], panels: Sequence[Panel]) -> None:
@@ -372,7 +387,7 @@ def renamed(text: str, labels: Mapping[str, str]) -> str:
     """Return a text for print. A label replaces all of it, the name of a curve, or one setting in that name."""
     name, remark = (text, "") if text in labels else _remarked(text)
     parts = [name] if name in labels else name.split(", ")
-    return symbols(without_controls(", ".join(labels.get(part, part) for part in parts) + remark))
+    return in_figure(", ".join(labels.get(part, part) for part in parts) + remark, labels)
 
 
 def _wide(texts: Sequence[str]) -> float:

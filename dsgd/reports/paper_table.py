@@ -12,6 +12,7 @@ from dsgd.errors import one_line
 from dsgd.reports.csv_cells import csv_text
 from dsgd.reports.display import MOST_ROWS, element, next_html, next_lines
 from dsgd.reports.formatting import Cell, number, plain, without_controls
+from dsgd.reports.math_labels import split_at
 from dsgd.reports.paper import check_ending
 from dsgd.storage.files import write_atomically
 
@@ -48,6 +49,7 @@ class Entry:
         ends: The interval of a median, in the column's unit.
         flagged: One of its runs failed to learn or oscillates. It is printed with a dagger.
         far: A seed that is far from the others, with its value, such as "seed 1: 34.8".
+        unjudged: Other cells oscillate, and dsgd cannot tell if this one does. It is printed with a double dagger.
     """
 
     text: str
@@ -58,10 +60,11 @@ class Entry:
     ends: tuple[float, float] | None = None
     flagged: bool = False
     far: str = ""
+    unjudged: bool = False
 
-    def marked(self, text: str, bold: str, dagger: str = " †") -> str:
+    def marked(self, text: str, bold: str, dagger: str = " †", double_dagger: str = " ‡") -> str:
         """Return this form of the cell's text with the remark, and in the pattern `bold` if it is the best."""
-        text = (bold % text if self.best else text) + dagger * self.flagged
+        text = (bold % text if self.best else text) + dagger * self.flagged + double_dagger * self.unjudged
         return text + "".join(f" ({remark})" for remark in (self.remark, self.far) if remark)
 
 
@@ -101,6 +104,8 @@ class PaperTable:
     """A warning for each seed that a cell names as far from the others."""
     symptoms: Sequence[str] = ()
     """The names of the symptoms in the cells with a dagger."""
+    markup: Sequence[str] = ()
+    """The formulas and citations of the user's labels, which LaTeX gets as they are."""
 
     @property
     def columns(self) -> list[str]:
@@ -125,12 +130,14 @@ class PaperTable:
             return replace(narrow, entries=[[row[i] for i in kept] for row in self.entries]).latex()
         aligned = "".join("r" if numeric else "l" for numeric in self._numeric())
         heads = [line for level in range(len(self.heads[0])) for line in self._latex_head(level)]
-        body = [" & ".join(map(_in_latex, row)) + r" \\" for row in self.entries]
+        body = [" & ".join(_in_latex(entry, self.markup) for entry in row) + r" \\" for row in self.entries]
         comments = [f"% {one_line(line)}" for note in self._notes("Bold") for line in note.splitlines()]
         parts = [rf"\begin{{tabular}}{{{aligned}}}", r"\toprule", *heads, r"\midrule", *body, r"\bottomrule"]
         footnotes = []
         if any(entry.flagged for row in self.entries for entry in row):
             footnotes.append(rf"$^\dagger$ {escaped(self._flag_note)}")
+        if any(entry.unjudged for row in self.entries for entry in row):
+            footnotes.append(r"$^\ddagger$ Not judged for oscillation.")
         if self.far_seeds:
             footnotes.append(escaped(FAR_NOTE))
         parts += [rf"\multicolumn{{{len(self.heads)}}}{{l}}{{\footnotesize {note}}} \\" for note in footnotes]
@@ -155,8 +162,8 @@ class PaperTable:
                 columns.append([f"{head}, {name}", *(_exact(entry.ends and entry.ends[side]) for entry in entries)])
             if any(entry.remark for entry in entries):
                 columns.append([f"{head}, runs", *(entry.remark for entry in entries)])
-            if any(entry.flagged for entry in entries):
-                flags.append([f"{head}, warning", *("yes" * entry.flagged for entry in entries)])
+            if any(entry.flagged or entry.unjudged for entry in entries):
+                flags.append([f"{head}, warning", *map(_warning_in_csv, entries)])
         return csv_text(zip(*columns, *flags, strict=True))
 
     def save(self, path: str | Path) -> None:
@@ -234,10 +241,11 @@ class PaperTable:
 
     def _latex_head(self, level: int) -> list[str]:
         if level == len(self.heads[0]) - 1:
-            return [" & ".join(escaped(text) for text, _ in self._spans(level)) + r" \\"]
+            return [" & ".join(_label_in_latex(text, self.markup) for text, _ in self._spans(level)) + r" \\"]
         cells, rules, first = [], [], 1
         for text, count in self._spans(level):
-            cells += [rf"\multicolumn{{{count}}}{{c}}{{{escaped(text)}}}"] if text else [""] * count
+            label = _label_in_latex(text, self.markup)
+            cells += [rf"\multicolumn{{{count}}}{{c}}{{{label}}}"] if text else [""] * count
             rules += [rf"\cmidrule(lr){{{first}-{first + count - 1}}}"] if text else []
             first += count
         return [" & ".join(cells) + r" \\", " ".join(rules)]
@@ -258,12 +266,26 @@ def _exact(number: float | None) -> str:
     return "" if number is None else f"{number:.12g}"
 
 
-def _in_latex(entry: Entry) -> str:
-    text = escaped(entry.text)
+def _warning_in_csv(entry: Entry) -> str:
+    if entry.flagged:
+        return "yes"
+    return "not judged" if entry.unjudged else ""
+
+
+def _label_in_latex(text: str, markup: Sequence[str]) -> str:
+    """Return LaTeX that prints a text as it is, apart from these formulas and citations."""
+    pieces = split_at(markup, text)
+    # `escaped` strips the spaces beside the markup.
+    pieces[::2] = [" " * piece.startswith(" ") + escaped(piece) + " " * piece.endswith(" ") for piece in pieces[::2]]
+    return " ".join("".join(pieces).split())
+
+
+def _in_latex(entry: Entry, markup: Sequence[str]) -> str:
+    text = _label_in_latex(entry.text, markup)
     if entry.mean is not None:
         text = re.sub(r"^(\(?)-", r"\1$-$", text)
         text = re.sub(r"e\+?(-?)0*(\d+)$", r"$\\times 10^{\1\2}$", text)
-    return entry.marked(text, r"\textbf{%s}", r"$^\dagger$")
+    return entry.marked(text, r"\textbf{%s}", r"$^\dagger$", r"$^\ddagger$")
 
 
 def escaped(value: object) -> str:

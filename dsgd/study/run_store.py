@@ -46,6 +46,7 @@ from dsgd.storage.run_index import (
     is_indexed,
     live_requests,
     names_in,
+    read_job,
     read_request,
 )
 from dsgd.storage.run_state import RESULTS as RESULTS
@@ -174,6 +175,9 @@ def is_rival(entry: Entry) -> bool:
 def is_only_tuned(folder: Path) -> bool:
     """Return True for the folder of `dsgd tune` or `dsgd.tune` until a sweep adds the final runs."""
     requests = () if holds_runs(folder) or has_config(folder) else read_requests(folder / TUNING)[0]
+    jobs = (read_job(folder / TUNING, request) for request in requests)
+    if any(job and job.kind == "tuning" for job in jobs):  # also one that holds out nothing
+        return True
     return any(is_tuning_run(folder / TUNING / "runs" / e.name, e.config) for one in requests for e in one.entries)
 
 

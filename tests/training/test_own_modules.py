@@ -37,6 +37,7 @@ WAYS = {
     "import": ("from sizes import WIDTH", "", {"sizes.py": WIDTH}),
     "in a function": ("", "from sizes import WIDTH", {"sizes.py": WIDTH}),
     "at depth": ("from mid import WIDTH", "", {"sizes.py": WIDTH, "mid.py": "from sizes import *"}),
+    "nested folders": ("from src.nets.sizes import WIDTH", "", {"src/nets/sizes.py": WIDTH}),
     "relative": (
         "from nets.small import WIDTH",
         "",

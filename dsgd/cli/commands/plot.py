@@ -25,6 +25,7 @@ Networks = Annotated[
 ]
 Replaced = Annotated[bool, typer.Option("--replaced", help="Include the runs that later runs have replaced.")]
 Labels = Annotated[list[str] | None, typer.Option("--label", metavar="TEXT=NEW", help="Replace a text.")]
+Math = Annotated[bool, typer.Option("--math", help="Read formulas between dollar signs, and citations, in --label.")]
 
 
 def plot(
@@ -48,6 +49,7 @@ def plot(
         float | None, typer.Option("--height", metavar="INCHES", help="By default from the width.")
     ] = None,
     label: Labels = None,
+    math: Math = False,
     hue: Annotated[
         list[str] | None,
         typer.Option("--hue", metavar="SETTING", help="Colours by this setting; graph=ring,star selects and orders."),
@@ -84,5 +86,5 @@ def plot(
     look = {"hue": hue, "style": style, "band": band, "percent": percent, "log": log, "over": over}
     look |= {"col": col, "row": row, "xlim": xlim, "ylim": ylim}
     along = x or ("seconds" if network else "step")
-    written = plotted(runs, y or [], along, out, (width, height), label or [], look, network or [], replaced)
+    written = plotted(runs, y or [], along, out, (width, height), label or [], look, network or [], replaced, math)
     output.show(written, output.pairs(written), as_json)

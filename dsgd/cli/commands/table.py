@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from dsgd.cli import output
-from dsgd.cli.commands.plot import Columns, Labels, Networks, Over, Percent, Replaced, Runs
+from dsgd.cli.commands.plot import Columns, Labels, Math, Networks, Over, Percent, Replaced, Runs
 from dsgd.cli.options import Json, local_path
 
 
@@ -45,6 +45,7 @@ def table(
     ] = None,
     over: Over = None,
     label: Labels = None,
+    math: Math = False,
     target: Annotated[
         list[str] | None,
         typer.Option("--target", metavar="VALUE", help="Steps, bytes and time to 80%, or to 'COLUMN <= 0.5'."),
@@ -65,5 +66,5 @@ def table(
 
     layout = {"rows": rows, "columns": columns, "percent": percent, "spread": spread, "bold": bold}
     layout |= {"maximize": maximize, "minimize": minimize, "show": show, "over": over, "target": target}
-    found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced, as_json)
+    found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced, as_json, math)
     output.show(found, text, as_json)

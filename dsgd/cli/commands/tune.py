@@ -29,13 +29,14 @@ def tune(
         ),
     ] = None,
     search: Annotated[
-        str | None, typer.Option(metavar="KEY", help="Setting to tune; by default lr, or the only list of numbers.")
+        list[str] | None,
+        typer.Option(metavar="KEY,...", help="Settings to tune together; by default lr, or the only list of numbers."),
     ] = None,
     validation: Annotated[
         float | None,
         typer.Option(
             help="Fraction or number of training examples to hold out; by default 0.1, unless the data "
-            "have a validation set."
+            "have a validation set. 0 needs a score that does not use the test set."
         ),
     ] = None,
     maximize: Annotated[
@@ -65,7 +66,7 @@ def tune(
         bool, typer.Option("--dry-run", help="List the runs and the cost of one. Do not train.")
     ] = False,
 ) -> None:
-    """Tune a hyperparameter on a validation set.
+    """Tune hyperparameters on a validation set.
 
     dsgd tune task=digits algorithm=dsgd,gradient_tracking lr=0.1,0.2,0.4 seed=0,1 finds each algorithm's best learning
     rate, by the mean over seeds, and prints the commands that train with it. The test set is not used.
@@ -73,7 +74,8 @@ def tune(
     from dsgd.cli.train.tune import conduct
 
     settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
-    options: dict[str, Any] = {"skip_unsupported": skip_unsupported, "search": search, "validation": validation}
+    searched = ",".join(search) if search else None
+    options: dict[str, Any] = {"skip_unsupported": skip_unsupported, "search": searched, "validation": validation}
     options |= {"maximize": maximize, "minimize": minimize, "widen": widen, "confirm_on": confirm_on}
     with known_parts(settings.file, "dsgd.tune", settings.words):
         conduct(settings, options, out, workers, storage, dry_run, as_json)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.drawing import create_folder
 from dsgd.cli.results.option_errors import naming_network, told_as
 from dsgd.errors import InputError, KnobError
+from dsgd.reports.math_labels import with_math
 from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.arms import arms_of, texts_of
 from dsgd.study.analysis.loading import UNFINISHED, Reading
@@ -39,6 +40,7 @@ def plotted(
     options: Mapping[str, Any],
     networks: Sequence[str] = (),
     replaced: bool = False,
+    math: bool = False,
 ) -> dict[str, Any]:
     """Draw the columns of the runs, one panel each, into a file. Return its path and what it shows.
 
@@ -71,7 +73,9 @@ def plotted(
     texts = [*(text for one in parts for text in one.texts), *explanations(parts)]
     if any(one.far for one in parts):
         texts.append(FAR)
-    drawing = drawn(parts, *size, read_labels(labels, texts))
+    renamed = read_labels(labels, texts)
+    with _naming("--label"):
+        drawing = drawn(parts, *size, with_math(renamed) if math else renamed)
     create_folder(out, "--out")
     with told_as("out", out):
         save(drawing, out)
@@ -132,6 +136,7 @@ def tabulated(
     networks: Sequence[str] = (),
     replaced: bool = False,
     as_json: bool = False,
+    math: bool = False,
 ) -> tuple[dict[str, Any], str]:
     """Make a table of the runs' results. Return it as values and as text, and write the file asked for.
 
@@ -168,9 +173,10 @@ def tabulated(
     with _naming("--y"):
         made = found.tabulate(*shown, **layout)
         if labels:
-            made = found.tabulate(*shown, **layout, labels=read_labels(labels, made.texts))
+            made = found.tabulate(*shown, **layout, labels=read_labels(labels, made.texts), math=math)
     # Scripts parse the cells of the JSON, so only its notes tell of failed runs and far seeds.
-    unmarked = replace(made, entries=[[replace(one, flagged=False, far="") for one in row] for row in made.entries])
+    cells = [[replace(one, flagged=False, unjudged=False, far="") for one in row] for row in made.entries]
+    unmarked = replace(made, entries=cells)
     notes = [*made.notes, *(f"{sentence}." for sentence in made.far_seeds)]
     values: dict[str, Any] = {"columns": made.columns, "rows": unmarked.rows, "notes": notes}
     values |= {"costs": [*made.costs]} if made.costs else {}
@@ -236,6 +242,6 @@ def _naming(option: str) -> Iterator[None]:
     try:
         yield
     except KnobError as error:
-        refuse(f"--{error.knob}", error.sentence)
+        refuse("--label" if error.knob == "labels" else f"--{error.knob}", error.sentence)
     except InputError as error:
         refuse(option, str(error))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
-from dsgd.diagnosis import count_symptoms, diagnose
+from dsgd.diagnosis import count_symptoms
 from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, main_columns, number_in
 from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
@@ -229,11 +229,12 @@ def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], rep
     added = [name for name in reported if name not in metrics]
     finals = [outcome(derived.values(), name) for name in (*metrics, *added)]
     rows, details, symptoms = [], [], []
+    compared = started._symptoms()
     for run in reading.runs:
         key, reason = keys.get(run.path), run.replaced or run.contents.reason
         # The seconds of a run that does not count may be those of another network.
         history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else derived[key]
-        own = [] if key is None else diagnose(history, reading.records[run.path].config)
+        own = [] if key is None else compared[key]
         symptoms += [own] * (key is not None)
         label = run_label(run, key) if key else run.entry.label
         rows.append([label, run.state, *(one.of(history) for one in finals), ", ".join(one.name for one in own)])

@@ -12,7 +12,7 @@ import hashlib
 import json
 import shlex
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -79,8 +79,12 @@ class Point:
         return label_of(self.choice)
 
 
-def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[list[Point], list[dict[str, Any]]]:
+def points_of(
+    settings: TypedSettings, skip_unsupported: bool | None, choices: Iterable[Choice] | None = None
+) -> tuple[list[Point], list[dict[str, Any]]]:
     """Return the combinations to train, and the table's rows for those that are skipped; None has no such option.
+
+    `choices` replace those of the sweep. They may lack swept settings, which are then left out.
 
     Raises:
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
@@ -88,9 +92,9 @@ def points_of(settings: TypedSettings, skip_unsupported: bool | None) -> tuple[l
     refuse_swept_download(settings)
     points, skipped, problems = list[Point](), list[dict[str, Any]](), dict[Problem, str]()
     cause: BaseException | None = None
-    for choice in settings.sweep.choices():
+    for choice in settings.sweep.choices() if choices is None else choices:
         try:
-            config = settings.config(choice)
+            config = settings.config(dict.fromkeys(settings.sweep.swept) | choice)
             if skip_unsupported:
                 check_model(config.run)
             points.append(Point(choice or {"seed": str(config.run.seed)}, config))

@@ -1,9 +1,10 @@
-"""`dsgd tune`: tune one swept setting for each combination of the others, and print the commands that use it."""
+"""`dsgd tune`: tune some swept settings for each combination of the others, and print the commands that use them."""
 
 from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,7 +19,7 @@ from dsgd.cli.train.dry_run import tell_cost
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
 from dsgd.config import content_of
-from dsgd.config.sweeps import key_of
+from dsgd.config.sweeps import key_of, label_of
 from dsgd.config.typed_settings import TypedSettings
 from dsgd.errors import ConfigError, KnobError
 from dsgd.storage.files import write_atomically
@@ -29,15 +30,22 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import read_requests, refuse_foreign
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
+from dsgd.study.sweeps.search import Search, has_setting
+from dsgd.study.sweeps.tuning import RATES, Choice
 from dsgd.study.sweeps.tuning_job import (
     HELD_OUT,
     Scored,
     TuningJob,
     checked_values,
     format_scores,
+    format_values,
     is_seed,
-    tuned_setting,
+    pooled_settings,
+    searched_settings,
+    trials_note,
 )
+from dsgd.training.run import Run
+from dsgd.training.settings.parameters import without
 
 
 @job_errors("validation", "maximize", "minimize", "widen", "search", refusals=(KnobError,))
@@ -51,7 +59,7 @@ def conduct(
     as_json: bool,
 ) -> None:
     """Train the missing tuning runs, and print the best values."""
-    points, skipped = points_of(settings, options["skip_unsupported"])
+    points, skipped = points_of(settings, options["skip_unsupported"], _own_choices(settings, _search_names(options)))
     job = job_of(settings, points, skipped, options)
     folder = out or default_folder(settings, f"tuned-{points[0].config.name}")
     if job.validation is None:
@@ -64,7 +72,7 @@ def conduct(
         refuse_foreign(folder, job.kind)
         planned = [{"label": point.label, "values": settings.sweep.values(point.choice)} for point in points]
         output.show(planned, "\n".join(point.label for point in points), as_json)
-        runs = f"{len(points)} runs tune {job.setting}"
+        runs = f"{len(points)} runs tune {' and '.join(job.search.names)}"
         output.say(f"{runs}, before --widen adds any; the first, on all training examples:")
         tell_cost(points[0].config, in_study=True)
         return
@@ -74,80 +82,167 @@ def conduct(
     execute(job, folder, execution, partial(show, job, folder, workers, as_json))
 
 
+def _search_names(options: dict[str, Any]) -> list[str]:
+    return [name.strip() for name in options["search"].split(",")] if options["search"] else []
+
+
+def _own_choices(settings: TypedSettings, searched: Sequence[str]) -> list[dict[str, str]]:
+    """Return the sweep's combinations, each without the searched settings that its components lack.
+
+    A setting that all of them lack stays, so that its error names the known ones.
+    """
+    choices = [*settings.sweep.choices()]
+    for name in [name for name in searched if name in settings.sweep.swept and name not in RATES]:
+        own = [without(choice, name) if _lacks(settings, choice, name, searched) else choice for choice in choices]
+        if any(name in choice for choice in own):
+            choices = [*{label_of(choice): choice for choice in own}.values()]
+    return choices
+
+
+def _lacks(settings: TypedSettings, choice: dict[str, str], name: str, searched: Sequence[str]) -> bool:
+    """Return True if a combination lacks a searched setting. Its other errors are reported with all points."""
+    unset = dict.fromkeys(other for other in searched if other not in RATES)
+
+    def make(**own: str) -> Run:
+        return settings.config(choice | unset | own).run
+
+    with suppress(ConfigError):
+        return not has_setting(make, name, settings.sweep.swept[name])
+    return False
+
+
 def job_of(
     settings: TypedSettings, points: list[Point], skipped: list[dict[str, Any]], options: dict[str, Any]
 ) -> TuningJob:
-    """Return the job that tunes one swept setting for each combination of the others."""
+    """Return the job that tunes the searched settings for each combination of the other swept ones."""
     sweep, config, confirm_on = settings.sweep, points[0].config, options["confirm_on"]
     swept = {key: [sweep.values({key: text})[key] for text in texts] for key, texts in sweep.swept.items()}
-    name = tuned_setting(swept, options["search"], "lr=0.1,0.2,0.4")
+    search = searched_settings(swept, _search_names(options), "lr=0.1,0.2,0.4")
     seeds = {key: texts for key, texts in sweep.swept.items() if is_seed(key)}
-    by = [key for key in sweep.swept if key not in (name, *seeds)]
+    by = [key for key in sweep.swept if key not in (*search.names, *seeds)]
     seeds.setdefault("seed", (str(config.run.seed),))
     new_seeds = re.findall(r"\d+", confirm_on or "")
     if confirm_on and (not re.fullmatch(r"seed=\d+(,\d+)*", confirm_on) or {*new_seeds} & {*seeds["seed"]}):
         raise ConfigError(f"--confirm-on: got {confirm_on!r}; expected new seeds, such as seed=100,101")
 
-    values = checked_values(name, swept[name])
-    with suppress(ConfigError):  # clip_norm=1,2 may go on to 0.5, but local_steps=1,2 may not
-        settings.config(points[0].choice | {name: str(values[0] + 0.5)})
-        values = [*map(float, values)]
-    grids: dict[Key, list[float]] = {Key(**{key: choice[key] for key in by}): [] for choice in sweep.choices()}
+    typed = {name: _typed_values(settings, points, name, swept[name]) for name in search.names}
+    arms: dict[Key, dict[Key, list[float]]] = {Key(**{key: one[key] for key in by}): {} for one in sweep.choices()}
     for point in points:
-        grid, value = grids[Key(**{key: point.choice[key] for key in by})], sweep.values(point.choice)[name]
-        if value not in grid:
-            grid.append(values[values.index(value)])
+        arm = Key(**{key: point.choice[key] for key in by})
+        values = {name: typed[name][value] for name, value in sweep.values(point.choice).items() if name in typed}
+        line = search.line(arm, values)
+        grid = arms[arm].setdefault(line, [])
+        if (setting := search.setting_of(line)) and values[setting] not in grid:
+            grid.append(values[setting])
+    grids: dict[Key, list[float]] = {}
+    for arm, lines in arms.items():
+        grids |= lines or {arm: []}  # an unsupported arm has no points
+
     size = options["validation"]
     if size is not None and size.is_integer():
         size = int(size)
     rule = options["maximize"], options["minimize"], options["widen"]
     unsupported = [{"values": row["values"], "error": row["error"]} for row in skipped]
-    return TuningJob(settings, grids, seeds, {"seed": new_seeds} if new_seeds else {}, size, *rule, name, unsupported)
+    confirming = {"seed": new_seeds} if new_seeds else {}
+    return TuningJob(settings, grids, seeds, confirming, size, *rule, search.names[0], unsupported, search.names[1:])
+
+
+def _typed_values(settings: TypedSettings, points: list[Point], name: str, given: list[float]) -> dict[float, float]:
+    """Return each value of a searched setting as an integer or a float, whichever the setting takes."""
+    values = checked_values(name, given)
+    choice = next((point.choice for point in points if name in point.choice), {})
+    with suppress(ConfigError):  # clip_norm=1,2 may go on to 0.5, but local_steps=1,2 may not
+        settings.config(dict.fromkeys(settings.sweep.swept) | choice | {name: str(values[0] + 0.5)})
+        values = [*map(float, values)]
+    return {value: value for value in values}
 
 
 def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Scored) -> None:
     """Print the best values, and the commands that train with them. Raise StudyError if an arm has none."""
-    (choices, criterion, found), name, by = outcome, job.setting, next(iter(job.grids)).keys()
+    (choices, criterion, found), search = outcome, job.search
     # A tuning that Python has begun has no command line from which final commands could be made.
     settings = _with_tuned_file(job.make, folder / TUNING) if isinstance(job.make, TypedSettings) else None
     metric = re.sub(r"\btest_", "validation_", criterion.name)
-    rows, lines = list[dict[str, Any]](), [[*by, f"best {name}", f"{metric} by {name}"]]
-    for arm in job.grids:
-        typed, choice = dict(arm.settings), choices.get(arm)
-        if choice is None:
-            lines.append([*typed.values(), "-", "unsupported"])
+    arms, best_lines = search.by_arm(job.grids), search.best_lines(choices)
+    trials = search.trials(job.grids, choices)
+    heads = [*next(iter(arms)).keys(), *(f"best {name}" for name in search.names), f"{metric} by {job.setting}"]
+    rows, table = list[dict[str, Any]](), [heads]
+    for arm, lines in arms.items():
+        typed, best_line = dict(arm.settings), best_lines.get(arm)
+        if best_line is None and search.setting_of(lines[0]):
+            table.append([*typed.values(), *["-"] * len(search.names), "unsupported"])
             continue
-        lines.append([*map(str, typed.values()), output.cell(choice.best), format_scores(choice, criterion.sign)])
-        scores = [
-            {"value": value, "score": criterion.sign * mean, "failed": value in choice.failed}
-            for value, mean in choice.means.items()
-        ]
-        row: dict[str, Any] = {"values": typed, "best": choice.best, "scores": scores, "command": None}
+        best: dict[str, float | None] = dict.fromkeys(search.names)
+        has_choice = best_line is not None and choices[best_line].best is not None
+        if best_line and has_choice:
+            best |= search.best_values(best_line, choices[best_line])
+        own = {line: choices[line] for line in lines if line in choices}
+        cells = [*map(str, typed.values()), *map(output.cell, best.values())]
+        for text in _scores_in_print(search, own, criterion.sign):
+            table.append([*cells, text])
+            cells = [""] * len(cells)
+
+        row: dict[str, Any] = {
+            "values": typed,
+            "best": best[job.setting],
+            "scores": _scores(search, own, criterion.sign),
+        }
+        row |= {"command": None, "best_values": best, "trials": trials[arm]}
         if settings:
             row["values"] = settings.sweep.values(typed)
-        if settings and choice.best is not None:
-            final = _with_new_seeds(job, settings, typed | {name: str(choice.best)})
+        if settings and (has_choice or not own):
+            final = _with_new_seeds(job, settings, typed | best)
             row["command"] = shlex.join(sweep_command(final, folder, workers=workers)) + storage_option(folder)
         rows.append(row)
+
     said = [*job.warnings(choices, criterion, found, "--widen", "--confirm-on seed=A,B")]
-    size = job.validation
-    examples = "that of the data"
-    if size is not None:
-        held_out = f"{100 * size:g} %" if size < 1 else size
-        examples = f"{held_out} of the training examples"
-    text = f"Tuned on a validation set: {examples}.\n\n{output.columns(lines)}"
+    pooled = pooled_settings(job.others)
+    text = f"{_held_out_note(job.validation)}\n\n{output.columns(table)}\n\n{trials_note(trials, pooled)}"
     text = output.with_warnings(text, said)
     if commands := [row["command"] for row in rows if row["command"]]:
         text += (
             "\n\nTo train the best values on all training examples with new seeds, and compare them on the test set:\n"
         )
         text += "\n".join([*commands, f"dsgd report {argument(folder)}"])
-    summary = {"folder": str(folder), "setting": name, "metric": metric, "validation": size, "table": rows}
-    output.show(summary | {"unsupported": job.unsupported, "warnings": said}, text, as_json)
+    summary = {"folder": str(folder), "setting": job.setting, "metric": metric, "validation": job.validation}
+    details = {"table": rows, "unsupported": job.unsupported, "warnings": said, "pooled": pooled}
+    output.show({**summary, **details}, text, as_json)
     job.check(choices, StudyError)
 
 
-def _with_new_seeds(job: TuningJob, settings: TypedSettings, choice: dict[str, str]) -> TypedSettings:
+def _held_out_note(size: float | None) -> str:
+    if size == 0:
+        return "Tuned on all training examples."
+    if size is None:
+        return "Tuned on a validation set: that of the data."
+    held_out = f"{100 * size:g} %" if size < 1 else size
+    return f"Tuned on a validation set: {held_out} of the training examples."
+
+
+def _scores_in_print(search: Search, choices: Mapping[Key, Choice], sign: int) -> list[str]:
+    """Return a text for each line of an arm."""
+    texts = []
+    for line, choice in choices.items():
+        setting = search.setting_of(line)
+        along = "" if setting == search.names[0] else f"by {setting}"
+        opening = f"{format_values(search.fixed_in(line))} {along}".strip()
+        texts.append(f"{opening}  {format_scores(choice, sign)}".strip())
+    return texts or ["has none of these settings"]
+
+
+def _scores(search: Search, choices: Mapping[Key, Choice], sign: int) -> list[dict[str, Any]]:
+    """Return an arm's trials for JSON. With several searched settings, each has all its `values`."""
+    trials = []
+    for line, choice in choices.items():
+        for value, mean in choice.means.items():
+            trial: dict[str, Any] = {"value": value, "score": sign * mean, "failed": value in choice.failed}
+            if len(search.names) > 1:
+                trial["values"] = {search.setting_of(line): value, **search.fixed_in(line)}
+            trials.append(trial)
+    return trials
+
+
+def _with_new_seeds(job: TuningJob, settings: TypedSettings, choice: dict[str, Any]) -> TypedSettings:
     """Return the settings of an arm's final runs. Its best value is partly the luck of the seeds that chose it."""
     seeds = [int(settings.sweep.values({"seed": text})["seed"]) for text in job.others["seed"]]
     unused = 1 + max([*seeds, *map(int, job.confirm_on.get("seed", ()))])

@@ -57,7 +57,8 @@ def nodes_frame(nodes: NodeHistories, selections: Mapping[Key, Selection]) -> pd
     runs = as_runs(nodes)
     owners = {key: key.without([NODE]) for key in runs}
     frame = curves_frame(runs, [selections[owner] for owner in owners.values()])
-    frame["run"] = frame["run"].map({str(released(key)): str(released(owner)) for key, owner in owners.items()})
+    labels = {str(released(key)): str(released(owner)) for key, owner in owners.items()}
+    frame["run"] = [labels.get(label, label) for label in frame["run"]]  # named runs have their names there
     return frame
 
 

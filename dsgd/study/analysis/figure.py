@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import bad_value
+from dsgd.reports.math_labels import with_math
 from dsgd.reports.measurements import AUTO
 from dsgd.reports.paper import Panel, caveats, drawn, save
 from dsgd.reports.plots import MOST_NAMED
@@ -42,6 +43,7 @@ def plot(
     networks: Networks = dict,
     ax: object = None,
     nodes: Callable[[], NodeHistories] = dict,
+    math: bool = False,
     **look: Any,
 ) -> Any:
     """Draw the runs, and save the figure if `out` is given. `Results.plot` explains the options."""
@@ -56,7 +58,9 @@ def plot(
         if any(len(part.series) != 1 or part.scheme for part in parts):
             raise bad_value("labels", labels, "new texts by the old ones, such as {'ring': 'Ring'}")
         parts = [replace(part, series=[replace(part.series[0], label=labels)]) for part in parts]
-        labels = None
+        labels = {labels: labels}
+    if labels and math:
+        labels = with_math(labels)
     for caveat in caveats(parts, labels or {}):
         warnings.warn(caveat, stacklevel=4)
     return finished_figure(drawn(parts, width, height, labels, ax), out, ax)

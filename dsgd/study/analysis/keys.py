@@ -17,6 +17,7 @@ from dsgd.reports.part_names import is_opaque
 # The spellings of a configuration, or of `Run`, that stand for a longer path.
 FULL_PATHS = {"topology": "topology.graph", "graph": "topology.graph", "n": "topology.n"}
 FULL_PATHS |= dict.fromkeys(("lr", "learning_rate"), "learning_rate.lr")
+RUN = "run"  # the setting whose values are the names of whole runs, or their positions in a list
 
 
 @dataclass(frozen=True, init=False)

@@ -50,7 +50,7 @@ def named(values: Mapping[str, Any] | None = None, /, **more: Any) -> Named[Any]
 
     Returns:
         A list of the values that carries their names. Pass it as a setting to `dsgd.sweep`, `dsgd.tune`,
-        `dsgd.equivalence` or `dsgd.grid`.
+        `dsgd.equivalence` or `dsgd.grid`. Named runs are the first argument of `dsgd.sweep` or `dsgd.tune`.
 
     >>> import dsgd
     >>> graphs = dsgd.named(sparse="ring", dense="complete")

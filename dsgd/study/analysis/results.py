@@ -12,17 +12,18 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import product
+from itertools import product, starmap
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from dsgd.diagnosis import Symptom, diagnose_folder
+from dsgd.diagnosis import Symptom, diagnose_folder, is_judged_folder, with_unjudged
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import FULL_EPSILON
 from dsgd.reports.display import element
 from dsgd.reports.figures import Figure
+from dsgd.reports.math_labels import with_math
 from dsgd.reports.measurements import AUTO, mean_curve, means_caption
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import USUAL_WIDTH, Limits
@@ -40,7 +41,7 @@ from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection, texts_of
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
-from dsgd.study.analysis.keys import columns_of, current_key, released, selectors, settings_of
+from dsgd.study.analysis.keys import columns_of, current_key, released, selectors, setting_name, settings_of
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
@@ -286,7 +287,9 @@ class Results(Mapping[Key, History]):
         return self
 
     def _symptoms(self) -> dict[Key, list[Symptom]]:
-        return {key: diagnose_folder(rows, self._recorded.get(key, (None,))[0]) for key, rows in self.items()}
+        runs = [(rows, self._recorded.get(key, (None,))[0]) for key, rows in self.items()]
+        symptoms = with_unjudged(starmap(diagnose_folder, runs), lambda index: is_judged_folder(*runs[index]))
+        return dict(zip(self, symptoms, strict=True))
 
     def _warn_of_divergence(self) -> None:
         if lost := [key for key, rows in self.items() if has_diverged(rows)]:
@@ -597,6 +600,7 @@ class Results(Mapping[Key, History]):
         xlim: Limits | None = None,
         ylim: Limits | None = None,
         ax: Plotted | None = None,
+        math: bool = False,
     ) -> Plotted:
         """Plot metrics for a paper. Runs that differ only in their seed become a mean with an error band.
 
@@ -624,6 +628,7 @@ class Results(Mapping[Key, History]):
             xlim: The limits of the x-axis, such as `(0, 500)`. A limit of None stays automatic.
             ylim: Like `xlim`, for the y-axis.
             ax: Matplotlib axes to draw on, or a sequence with one per panel.
+            math: Draw the formulas between dollar signs in `labels`, and leave out citations. All else stays text.
 
         Returns:
             The matplotlib figure, or `ax` if it was given.
@@ -641,7 +646,7 @@ class Results(Mapping[Key, History]):
         band = AUTO if band is USUAL_BAND else band
         look = Look(hue, style, band, percent, log, over, col, row, xlim, ylim)
         return plot(
-            found, columns, x, out, width, height, labels, found.networks, ax, found._node_histories, **vars(look)
+            found, columns, x, out, width, height, labels, found.networks, ax, found._node_histories, math, **vars(look)
         )
 
     @hints_calls()
@@ -660,6 +665,7 @@ class Results(Mapping[Key, History]):
         labels: Mapping[str, str] | None = None,
         target: Targets = (),
         flag: bool = False,
+        math: bool = False,
     ) -> PaperTable:
         """Tabulate the final metrics for a paper, as means over seeds with confidence intervals.
 
@@ -683,8 +689,9 @@ class Results(Mapping[Key, History]):
             target: Report the median steps, bytes and seconds to one or more targets, such as 0.8 or
                 `"test_loss_mean_model <= 0.5"`. `measured` may then choose among these three costs.
             flag: Annotate cells instead of warning, as `dsgd table` does. A cell gets † if a run failed to learn or
-                oscillates, and names a seed that is an outlier. In LaTeX, a note replaces the column of a setting that
-                all runs share.
+                oscillates, and ‡ if others oscillate and dsgd cannot judge it. A cell also names a seed that is an
+                outlier. In LaTeX, a note replaces the column of a setting that all runs share.
+            math: Pass the formulas between dollar signs and the citations in `labels` to LaTeX. All else stays text.
 
         Returns:
             A `PaperTable`, to print or to save as LaTeX, Markdown or CSV.
@@ -694,9 +701,12 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.tabulation import Layout, table
 
-        layout = Layout(
-            rows, columns, percent, spread, bold, maximize, minimize, show, over, labels or {}, target, flag
-        )
+        # Loaded runs show `algorithm.beta` as `beta`.
+        texts = {setting_name(self, text): label for text, label in (labels or {}).items() if "." in str(text)}
+        texts |= labels or {}
+        if math:
+            texts = with_math(texts)
+        layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, texts, target, flag)
         found = self._differing_in(rows, columns, over)
         settings = [*listed(show or ()), *([bold] if isinstance(bold, str) else [])]
         found = found._showing([*(labels or ()), *resolved(found, settings)], rows, columns, over, show or ())

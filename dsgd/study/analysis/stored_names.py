@@ -17,7 +17,7 @@ from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_index import Entry
 from dsgd.study.analysis.arms import RATES, SEED
-from dsgd.study.analysis.keys import Key, count_groups, group_alike, hashable, setting_name, settings_of
+from dsgd.study.analysis.keys import RUN, Key, count_groups, group_alike, hashable, setting_name, settings_of
 from dsgd.study.run_store import EQUIVALENCE, StoredRun
 
 Columns = dict[str, list[Any]]  # settings with a value for each run
@@ -92,8 +92,17 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
         key = key.shown_as(Key(**_row(settings | beside, i))).followed_by(_row(following, i))
         key = key.joining({part: dict(replaced) for part, replaced in old.joined if part in settings})
         typed = dict(old.typed) | {name: swept.columns[name][i] for name in swept.names}
+        key = key._with(_keywords=(*key._keywords, *_position(runs[i])))
         named.append(key._with_paths(old.paths, typed.items()))
     return _with_aliases(named, keys, swept)
+
+
+def _position(run: StoredRun) -> list[tuple[str, int]]:
+    """Return the position of a run in `dsgd.named(...)` as a keyword that selects it, as in dsgd 0.6."""
+    if RUN not in run.request.named:
+        return []
+    names = [*dict.fromkeys(entry.key.get(RUN) for entry in run.request.entries)]
+    return [(RUN, names.index(run.entry.key.get(RUN)))]
 
 
 def _recorded_settings(keys: Sequence[Key]) -> _Recorded:
@@ -230,8 +239,10 @@ def _with_one_meaning(names: Sequence[Any], setting: str, recorded: Columns, cal
 
 def _indexed_key(run: StoredRun) -> dict[str, Any]:
     """Return the values of a run's key that can serve as names."""
-    if not is_from_python(run) or run.entry.key == {"label": run.entry.label}:
+    if not is_from_python(run):
         return {}
+    if run.entry.key == {"label": run.entry.label}:  # of a dict of runs
+        return {RUN: run.entry.label}
     key = {name: hashable(value) for name, value in run.entry.key.items() if not isinstance(value, dict)}
     if (run.path.parent.parent / EQUIVALENCE).is_file():
         key.pop("batch", None)

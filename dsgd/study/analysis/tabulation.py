@@ -8,10 +8,11 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
-from dsgd.diagnosis import Symptom, count_symptoms
+from dsgd.diagnosis import UNJUDGED, Symptom, count_symptoms, with_unjudged
 from dsgd.errors import bad_value
 from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
+from dsgd.reports.math_labels import markup_in
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
@@ -165,7 +166,7 @@ def table(
     if not any(entry.best for entry in _entries_of(blocks)):
         compared = ""
 
-    run_symptoms = [symptoms.get(key, ()) if symptoms else () for key in grid.arms.keys]
+    run_symptoms = _symptoms_of(grid.arms, symptoms or {})
     if layout.flag:
         blocks = _with_daggers(grid, blocks, means, run_symptoms)
     else:  # programs rely on the text of the cells
@@ -198,8 +199,16 @@ def table(
         costs=_costs(grid, costs),
         constant=_constant_columns(grid, layout),
         far_seeds=far_seeds,
-        symptoms=[*dict.fromkeys(symptom.name for symptom in chain.from_iterable(run_symptoms))],
+        symptoms=[*dict.fromkeys(symptom.name for symptom in chain(*run_symptoms) if symptom != UNJUDGED)],
+        markup=markup_in(layout.labels),
     )
+
+
+def _symptoms_of(arms: Arms, symptoms: Mapping[Key, Sequence[Symptom]]) -> list[list[Symptom]]:
+    """Return the symptoms of the table's runs. Its rows may leave out those that oscillate, and then none gets ‡."""
+    own = [symptoms.get(key, ()) for key in arms.keys]
+    failures = [[symptom for symptom in some if symptom != UNJUDGED] for some in own]
+    return with_unjudged(failures, lambda run: UNJUDGED not in own[run])
 
 
 def _outcomes(arms: Arms, measured: Sequence[str], layout: Layout) -> list[Outcome]:
@@ -235,7 +244,11 @@ def _with_daggers(
     grid: _Grid, blocks: Sequence[Block], means: Sequence[Outcome], run_symptoms: Sequence[Sequence[Symptom]]
 ) -> list[Block]:
     """Flag the cells in which a run has a symptom. The first blocks are those of `means`."""
-    flagged = {place for place, runs in grid.cells.items() if any(run_symptoms[run] for run in runs)}
+    found = {place: {*chain(*(run_symptoms[run] for run in runs))} for place, runs in grid.cells.items()}
+
+    def with_marks(place: Place, entry: Entry) -> Entry:
+        return replace(entry, flagged=bool(found[place] - {UNJUDGED}), unjudged=UNJUDGED in found[place])
+
     # Failed training does not call the bytes or the seconds of a run into question, unless the table has nothing else.
     spared = {number for number, quantity in enumerate(means) if quantity.column in ("bytes_sent", SECONDS)}
     if len(spared) == len(blocks):
@@ -243,7 +256,7 @@ def _with_daggers(
     marked: list[Block] = []
     for number, (head, entries) in enumerate(blocks):
         if number not in spared:
-            entries = {place: replace(entry, flagged=place in flagged) for place, entry in entries.items()}
+            entries = {place: with_marks(place, entry) for place, entry in entries.items()}
         marked.append((head, entries))
     return marked
 
@@ -346,6 +359,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
     rows, columns = listed(layout.rows), listed(layout.columns)
     over = [name for name in dict.fromkeys((SEED, *listed(layout.over))) if name not in (*rows, *columns)]
     own = {name for key in results for name, _ in key.shown}
+    tuned = {name for key in results if not key.paths for name, _ in key.shown if name not in dict(key.settings)}
     if layout.is_list:
         rows = [name for name in arms.names if name not in (*over, *arms.following)]
     rows += arms.splitting([*rows, *columns], over)
@@ -356,16 +370,22 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
         if name in RATES:
             return name in own or bool(values - {DEFAULT_LR, None})
         # The parameters of a part belong to its name; a list of all settings has them too.
-        return layout.is_list or (len(values) > 1 and (name == "n" or name not in arms.following))
+        return layout.is_list or (len(values) > 1 and (name in ("n", *tuned) or name not in arms.following))
 
     fitting = [name for name in left if arms.decide([*rows, *columns], name)]
-    shown = [*filter(is_telling, fitting)] if layout.show is None else listed(layout.show)
+    if layout.show is None:
+        shown = [*filter(is_telling, fitting)]
+    else:
+        shown = listed(layout.show)
+        # Loaded runs know parameters that only some methods have, but do not list them.
+        unlisted = [name for name in shown if name in arms.following and name not in arms.names]
+        fitting += [name for name in unlisted if name not in (*rows, *columns) and arms.decide([*rows, *columns], name)]
     for name in shown:
         if name not in (*fitting, *rows, *columns):
             raise bad_value("show", name, f"a setting with one value in each cell: {', '.join(fitting) or 'none has'}")
     shown = [name for name in shown if name in fitting]
     if layout.is_list:
-        rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
+        rows, shown = [name for name in dict.fromkeys((*arms.names, *shown)) if name in (*rows, *shown)], []
     cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
     as_list = arms.as_listed(rows) if layout.flag else [*arms.groups(rows)]  # programs rely on the order of rows
     return _Grid(arms, rows, columns, shown, over, as_list if layout.is_list else arms.ordered(rows), cells)
@@ -508,7 +528,10 @@ def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Ke
 
 def _failure_notes(run_symptoms: Sequence[Sequence[Symptom]], unsupported: Mapping[Key, str] | None) -> list[str]:
     """Explain the daggers, and name the settings that are not supported."""
-    notes = [f"†: {sentence}." for sentence in count_symptoms(run_symptoms)]
+    notes = []
+    for sentence in count_symptoms(run_symptoms):
+        mark = "‡" if sentence.startswith(UNJUDGED.name) else "†"
+        notes.append(f"{mark}: {sentence}.")
     if unsupported:
         names = dict.fromkeys(str(key.without([SEED])) for key in unsupported)
         notes.append(f"Not supported: {'; '.join(names)}.")

@@ -14,6 +14,7 @@ from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.outcomes import outcome
 from dsgd.study.sweeps.tuning import RATES, Choice, Scores, choose_rate, scores_of
+from dsgd.targets import column_of
 
 if TYPE_CHECKING:
     from dsgd.study.analysis.results import Results
@@ -85,11 +86,11 @@ def criterion_of(found: Results, maximize: Compared | None, minimize: Compared |
         except InputError as error:
             raise KnobError(option, str(error)) from None
         return Criterion(asked, sign, target=one.target, cost=one.column)
-    if asked not in columns and (column := asked.removeprefix(BEST)) in columns:
-        return Criterion(asked, sign, partial(_best_value, column, sign))
-    if asked not in columns:
-        raise bad_value(option, asked, f"one of {', '.join(sorted(columns))}")
-    return Criterion(asked, sign)
+    if (column := column_of(found.values(), asked)) in columns:
+        return Criterion(column, sign)
+    if (column := column_of(found.values(), asked.removeprefix(BEST))) in columns:
+        return Criterion(BEST + column, sign, partial(_best_value, column, sign))
+    raise bad_value(option, maximize or minimize, f"one of {', '.join(sorted(columns))}")
 
 
 def _best_value(column: str, sign: int, rows: History) -> float | None:

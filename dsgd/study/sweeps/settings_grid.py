@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from itertools import product
 from typing import Any
 
@@ -12,7 +12,7 @@ import numpy as np
 from dsgd.config.checks import check_run
 from dsgd.errors import ConfigError, KnobError, bad_value
 from dsgd.storage.safe_yaml import flat
-from dsgd.study.analysis.keys import FULL_PATHS, Key, setting_name, settings_of
+from dsgd.study.analysis.keys import FULL_PATHS, RUN, Key, setting_name, settings_of
 from dsgd.study.analysis.names import Named, labelled
 from dsgd.training.run import Run, derive
 from dsgd.training.settings.lost_values import stated_values
@@ -28,10 +28,12 @@ class SettingsGrid:
 
     Attributes:
         values: The labels of each swept setting.
+        optional: The swept settings that the label None leaves out.
     """
 
-    def __init__(self, run: Run | None, settings: Mapping[str, Any]) -> None:
+    def __init__(self, run: Run | None, settings: Mapping[str, Any], optional: Collection[str] = ()) -> None:
         self.run = run
+        self.optional = optional
         self.settings = dict(settings)
         self._swept = {name: swept for name, given in settings.items() if (swept := _swept_values(name, given))}
         self.values = {name: [*swept] for name, swept in self._swept.items()}
@@ -42,6 +44,7 @@ class SettingsGrid:
     def __call__(self, **labels: Any) -> Run:
         """Return the run with one label for each swept setting. A value that is no label is taken as it is."""
         settings = self.settings | {name: self._value(name, label) for name, label in labels.items()}
+        settings = without(settings, *(name for name in self.optional if settings.get(name) is None))
         try:
             run = self._derive(settings)
         except ValueError as error:
@@ -108,6 +111,17 @@ class SettingsGrid:
             warnings.warn(f"topology: got graphs of {sizes} nodes; give n to set the size of named ones", stacklevel=1)
 
 
+class MethodsGrid:
+    """The `SettingsGrid` of each of several named runs. The swept setting `run` has their names."""
+
+    def __init__(self, runs: Mapping[str, Run], settings: Mapping[str, Any], optional: Collection[str] = ()) -> None:
+        self.grids = {name: SettingsGrid(run, settings, optional) for name, run in runs.items()}
+        self.values = {RUN: [*runs]} | next(iter(self.grids.values())).values
+
+    def __call__(self, run: str, **labels: Any) -> Run:
+        return self.grids[run](**labels)
+
+
 def split_arguments(function: str, first: Any, settings: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
     """Return the run or the runs that a call begins with, if any, and its settings. A dict of settings joins these."""
     if not isinstance(first, Run | Mapping | None):
@@ -116,6 +130,16 @@ def split_arguments(function: str, first: Any, settings: Mapping[str, Any]) -> t
     if items and all(isinstance(key, str) and not isinstance(value, Run | Exception) for key, value in items):
         return None, dict(items, **settings)
     return first, dict(settings)
+
+
+def runs_by_name(runs: Named[Any]) -> dict[str, Run]:
+    """Return the runs of `dsgd.named`. Their positions, by which dsgd 0.6 labelled them, still select them."""
+    by_name = labelled(runs)
+    for position, (name, run) in enumerate(by_name.items()):
+        if not isinstance(run, Run):
+            raise KnobError("runs", f"got a {type(run).__name__} for {name}; expected a dsgd.Run for each name")
+        name.former = position
+    return by_name
 
 
 def runs_of(runs: Run | Mapping[Any, Run] | None, settings: Mapping[str, Any]) -> dict[Key, Run]:

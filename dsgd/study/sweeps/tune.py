@@ -2,34 +2,40 @@
 
 from __future__ import annotations
 
-import math
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd._imports import import_pandas
-from dsgd.errors import InputError, KnobError, bad_value
+from dsgd.errors import KnobError, bad_value
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
-from dsgd.reports.paper_table import plain_table
-from dsgd.study.analysis.keys import labels_of
-from dsgd.study.analysis.names import taking_names, with_names
+from dsgd.study.analysis.keys import RUN
+from dsgd.study.analysis.names import Named, taking_names
 from dsgd.study.analysis.results import Key, grid
 from dsgd.study.sweeps.criteria import Compared
 from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.settings_grid import SettingsGrid, split_arguments
+from dsgd.study.sweeps.search import Search, has_setting
+from dsgd.study.sweeps.settings_grid import MethodsGrid, SettingsGrid, runs_by_name, split_arguments
 from dsgd.study.sweeps.trainer import Execution
-from dsgd.study.sweeps.tuning import RATES, Choice
-from dsgd.study.sweeps.tuning_job import TuningJob, checked_values, format_scores, is_seed, score_texts, tuned_setting
+from dsgd.study.sweeps.tuned import Tried
+from dsgd.study.sweeps.tuned import Tuned as Tuned
+from dsgd.study.sweeps.tuning import RATES
+from dsgd.study.sweeps.tuning_job import (
+    SAME_RUN,
+    TuningJob,
+    checked_values,
+    is_seed,
+    pooled_settings,
+    searched_settings,
+)
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import completes_settings
 from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.settings.parameters import without
 
 if TYPE_CHECKING:
-    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
-
     from dsgd.backends import Backend
 
 
@@ -40,104 +46,10 @@ class _Each(tuple[str, ...]):
 EACH: Any = _Each()
 
 
-class Tuned(Mapping[Key, Run]):
-    """The result of `dsgd.tune`: a mapping from keys to the runs with the best values.
-
-    Pass it to `dsgd.sweep` or `dsgd.equivalence`. Printing it shows the score of every value that was tried.
-
-    Attributes:
-        column: The name of the score. A `test_*` column was evaluated on the validation set.
-
-    >>> import dsgd
-    >>> tuned = dsgd.tune(topology="ring", n=4, batch_size=32, steps=10, lr=[0.25, 0.5, 1])
-    >>> tuned.rate()
-    0.5
-    >>> scores = tuned.to_dataframe()  # doctest: +SKIP
-    """
-
-    _setting = "lr"  # for the pickles of dsgd 0.3
-    _out = "runs/tuned"  # the folder that it suggests for the final runs
-
-    def __init__(
-        self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int, setting: str = "lr"
-    ) -> None:
-        """Keep the outcome of a tuning.
-
-        Args:
-            runs: The runs by their keys, on all training examples.
-            choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
-            column: The name of the score.
-            sign: 1 if higher values of the column are better, else -1.
-            setting: The name of the tuned setting.
-        """
-        self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
-        self._setting = setting
-
-    def __getitem__(self, key: Key) -> Run:
-        return self._runs[key]
-
-    def __iter__(self) -> Iterator[Key]:
-        return iter(self._runs)
-
-    def __len__(self) -> int:
-        return len(self._runs)
-
-    def rate(self, **arm: Any) -> float:
-        """Return one arm's best learning rate, or its best value of the setting that `search` named.
-
-        Args:
-            arm: The settings that select the arm, such as `topology="ring"`. A single arm needs none.
-
-        Raises:
-            InputError: The settings match no arm, or several.
-        """
-        found = [choice.rate for key, choice in with_names(self.choices).items() if key.fits(arm)]
-        if len(found) != 1:
-            arms = "; ".join(map(str, self.choices))
-            raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
-        return found[0]
-
-    def to_dataframe(self) -> pd.DataFrame:
-        """Return a pandas DataFrame with a row for each arm and value that was tried.
-
-        Its columns are the arm's settings, the tuned setting, the mean validation `score`, `failed` and `chosen`.
-        """
-        rows = []
-        for arm, choice in with_names(self.choices).items():
-            for value, mean in choice.means.items():
-                failed = value in choice.failed
-                outcome = {"score": math.nan if failed else self._sign * mean, "failed": failed}
-                rows.append(labels_of(arm) | {self._setting: value} | outcome | {"chosen": value == choice.best})
-        return import_pandas().DataFrame(rows)
-
-    def _repr_html_(self) -> str:
-        values = sorted({value for choice in self.choices.values() for value in choice.means})
-        rows = []
-        for arm, choice in with_names(self.choices).items():
-            scores = score_texts(choice, self._sign)
-            rows.append(
-                [*map(str, labels_of(arm).values()), f"{choice.rate:g}", *(scores.get(one, "") for one in values)]
-            )
-        heads = [*next(iter(self.choices)).keys(), f"best {self._setting}", *(f"{value:g}" for value in values)]
-        seed = 1 + max(run.seed for run in self.values())
-        calls = [f"dsgd.sweep(tuned, seed=range({seed}, {seed + 3}), out={self._out!r})", "tuned.to_dataframe()"]
-        title = f"{self.column.replace('test_', 'validation_', 1)} by {self._setting}"
-        return plain_table(heads, rows)._html(title, calls)
-
-    def __repr__(self) -> str:
-        is_held_out = "test_" in self.column or "validation_" in self.column
-        examples = " on held-out examples" if is_held_out else ""
-        setting = "learning rate" if self._setting in RATES else self._setting
-        lines = [f"{self.column}{examples}, by {setting}"]
-        for arm, choice in self.choices.items():
-            lines.append(f"{arm} {self._setting}={choice.rate:g}  ({format_scores(choice, self._sign)})".strip())
-        return "\n".join(lines)
-
-
 @completes_settings
 @corrects_calls("dsgd.tune({grid}, {own})", Run)
 def tune(
-    make: Run | Mapping[str, Any] | Callable[..., Run] | None = None,
+    make: Run | Named[Run] | Mapping[str, Any] | Callable[..., Run] | None = None,
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
@@ -153,10 +65,10 @@ def tune(
     checkpoint_every: int = 0,
     storage: str | Path | None = None,
     confirm_on: Mapping[str, Sequence[Any]] | None = None,
-    search: str = "lr",
+    search: str | Sequence[str] = "lr",
     **values: Any,
 ) -> Tuned:
-    """Tune the learning rate, or another hyperparameter, separately for each compared setting.
+    """Tune the learning rate, or other hyperparameters, separately for each compared method or setting.
 
     Each combination of the other swept settings, such as one topology, is an arm. An arm gets the learning rate with
     the best mean validation score over the seeds. The test set is not used.
@@ -167,17 +79,23 @@ def tune(
     For another hyperparameter, the best value without a diverged run wins. Its grid grows only by values that the run
     accepts, and by integers if all given values are integers.
 
+    With several settings in `search`, an arm tries every combination of those that it has. Only the grid of the
+    learning rate grows, or else that of the arm's first setting.
+
     Args:
-        make: An optional base run. It may also be a dict of settings, or a function that takes `lr` and one of each of
-            the `values` by keyword, and returns a run.
+        make: An optional base run, or the methods to compare as `dsgd.named(ours=run, baseline=other)` or such a dict.
+            Their names become the setting `run`. It may also be a dict of settings, or a function that takes `lr` and
+            one of each of the `values` by keyword, and returns a run.
         lr: The initial grid of learning rates, ideally with a constant ratio.
         validation: The number of training examples to hold out, or their fraction if it is below 1. By default dsgd
-            uses the dataset's validation set, or else holds out a tenth.
+            uses the dataset's validation set, or else holds out a tenth. 0 holds out nothing, and needs a score that
+            does not use the test set, such as `minimize="train_loss"`.
         by: The names of the swept settings that define an arm. Scores are averaged over the other settings. The default
-            is all swept settings except seeds, or none if `make` is a function.
+            is all swept settings except seeds, or none if `make` is a function. Named runs are always tuned separately.
         tune_on: Values to use only while tuning, for swept settings outside `by`, such as `{"seed": [100, 101]}`.
-        maximize: The score: a column of the runs' metrics, or a function of a run's history. By default dsgd maximizes
-            the averaged model's accuracy, or minimizes its loss if the task has no classes.
+        maximize: The score: a column of the runs' metrics, a short name such as "test_accuracy", or a function of a
+            run's history. By default dsgd maximizes the averaged model's accuracy, or minimizes its loss if the task
+            has no classes.
         minimize: A score for which lower is better. It may also be the steps, bytes or seconds to a target, as in
             `"steps until test_accuracy_mean_model >= 0.8"`. A run that misses the target scores its whole cost times (1
             + the fraction of its initial distance to the target that remains).
@@ -191,7 +109,8 @@ def tune(
             resumes on any machine.
         confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which dsgd trains both a skipped best learning
             rate and the cautious choice. The skipped one wins if none of its runs fails and it scores better again.
-        search: The numeric setting to tune, as in `search="clip_norm", clip_norm=[0.5, 1]`.
+        search: The numeric setting to tune, as in `search="clip_norm", clip_norm=[0.5, 1]`, or a list of several, such
+            as `["lr", "algorithm.beta"]`.
         values: Keywords of `dsgd.Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,
             ranges and `dsgd.named` are swept. If `make` is a function, give a list for each of its other arguments.
 
@@ -211,23 +130,35 @@ def tune(
     4
     """
     given: dict[str, Any] = values | ({} if lr is None else {"lr": lr})
+    names = _search_names(search)
+    build: Callable[..., Run]
     if callable(make) and not hasattr(make, "forward"):
-        if not isinstance(search, str) or search not in given:
-            raise bad_value("search", search, f"the name of the argument with the values to try; {_given(given)}")
-        tried = checked_values(search, given.pop(search))
-        make, values = taking_names(make, given)
+        for name in names:
+            if name not in given:
+                raise bad_value("search", name, f"the name of the argument with the values to try; {_given(given)}")
+        searched = Search.of(names)
+        tried = {name: checked_values(name, given.pop(name)) for name in searched.names}
+        build, values = taking_names(make, given)
+        build = partial(_with_defaults, build, {name: some[0] for name, some in tried.items()})
     else:
-        make = _settings_grid(make, given)
-        search = tuned_setting(make.values, None if search == "lr" else search, "lr=[0.1, 0.2, 0.4]")
-        tried, values = checked_values(search, make.values[search]), without(make.values, search)
+        build = settings = _settings_grid(make, given, names)
+        searched = searched_settings(settings.values, () if search == "lr" else names, "lr=[0.1, 0.2, 0.4]")
+        tried = {name: checked_values(name, settings.values[name]) for name in searched.names}
+        values = without(settings.values, *tried)
         if by is EACH:
             by = [name for name in values if not is_seed(name)]
+        elif RUN in values and isinstance(by, list | tuple) and RUN not in by:
+            by = [RUN, *by]
     arms = _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
         raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
-    grids = dict.fromkeys(arms, tried)
-    job = TuningJob(make, grids, others, confirm_on or {}, validation, maximize, minimize, widen, search)
+    if by is EACH:
+        _warn_of_pooling(others)
+
+    grids = _grids(build, searched, tried, arms, others)
+    rule = validation, maximize, minimize, widen
+    job = TuningJob(build, grids, others, confirm_on or {}, *rule, searched.names[0], further=searched.names[1:])
     keeping = Keeping(checkpoint_every)
     execution = Execution(
         backend=named_backend(backend), workers=workers, keeping=keeping, shows_progress=progress, storage=storage
@@ -236,24 +167,85 @@ def tune(
     job.check(choices)
     for sentence in job.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
         warnings.warn(sentence, stacklevel=3)
+
+    best_lines = searched.best_lines(choices)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
-    best = {key: one | {search: choices[Key(**{name: one[name] for name in by})].rate} for key, one in each.items()}
-    # Tables show the rate. Keys that differed in it would not pair the arms' runs by seed.
-    runs = {key.shown_as(Key(**one)): make(**one) for key, one in best.items()}
-    tuned = Tuned(runs, choices, criterion.name, criterion.sign, search)
+    runs = {}
+    for key, one in each.items():
+        one |= dict.fromkeys(searched.names)
+        if line := best_lines.get(Key(**{name: one[name] for name in by})):
+            one |= searched.best_values(line, choices[line])
+        # Tables show the tuned values. Keys that differed in them would not pair the arms' runs by seed.
+        further = {name: one[name] for name in searched.names[1:]}
+        runs[key.shown_as(Key(**one)).followed_by(further)] = build(**one)
+    by_arm = {arm: choices[line] for arm, line in best_lines.items()}
+    tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, searched.names[0])
     tuned._out = str(out or tuned._out)
+    tuned._tried = Tried(searched, choices, searched.trials(grids, choices), pooled_settings(others))
     return tuned
 
 
-def _settings_grid(first: Any, settings: Mapping[str, Any]) -> SettingsGrid:
+def _search_names(search: str | Sequence[str]) -> list[str]:
+    names = [search] if isinstance(search, str) else search
+    if not isinstance(names, list | tuple) or not names or not all(isinstance(name, str) for name in names):
+        raise bad_value("search", search, "the name of a setting, or a list such as ['lr', 'algorithm.beta']")
+    return [*dict.fromkeys(names)]
+
+
+def _with_defaults(make: Callable[..., Run], defaults: Mapping[str, float], /, **settings: Any) -> Run:
+    """Call a user's function with some value for each searched setting that is None, since the run ignores it."""
+    return make(**settings | {name: value for name, value in defaults.items() if settings[name] is None})
+
+
+def _settings_grid(first: Any, settings: Mapping[str, Any], searched: Sequence[str]) -> SettingsGrid | MethodsGrid:
     """Return the grid of a tuning's settings. It always sweeps the seed, so that other seeds can replace that."""
-    run, settings = split_arguments("tune", first, settings)
-    if isinstance(run, Mapping):
-        raise KnobError("make", "got several runs; expected one run, with lists for the settings to compare")
-    if isinstance(settings.get("lr"), Iterator | tuple | set):
-        settings["lr"] = [*settings["lr"]]
-    seed = settings.get("seed", run.seed if run else 0)
-    return SettingsGrid(run, settings | {"seed": seed if isinstance(seed, Iterable) else [seed]})
+    if isinstance(first, Named):
+        first = runs_by_name(first)
+    base, settings = split_arguments("tune", first, settings)
+    for name in ("lr", *searched):
+        if isinstance(settings.get(name), Iterator | tuple | set):
+            settings[name] = [*settings[name]]
+    if not isinstance(base, Mapping):
+        seed = settings.get("seed", base.seed if base else 0)
+        return SettingsGrid(base, settings | {"seed": seed if isinstance(seed, Iterable) else [seed]}, searched)
+
+    if not base or not all(isinstance(name, str) and isinstance(run, Run) for name, run in base.items()):
+        wanted = "one run with lists for the settings to compare, or dsgd.named(ours=run, baseline=other)"
+        raise KnobError("make", f"got several runs without names; expected {wanted}")
+    own_seeds = sorted({run.seed for run in base.values()})
+    if len(own_seeds) > 1 and "seed" not in settings:
+        raise KnobError("seed", f"got runs with the seeds {own_seeds}; expected the same for all: give seed=[...]")
+    seed = settings.get("seed", own_seeds)
+    return MethodsGrid(base, settings | {"seed": seed if isinstance(seed, Iterable) else [seed]}, searched)
+
+
+def _grids(
+    make: Callable[..., Run],
+    search: Search,
+    tried: Mapping[str, Sequence[float]],
+    arms: Sequence[Key],
+    others: Mapping[str, Sequence[Any]],
+) -> dict[Key, list[float]]:
+    """Return the lines of all arms with their values. Raise ValueError for a searched setting that no arm has."""
+    unset = {name: values[0] if name in RATES else None for name, values in tried.items()}
+    pooled: list[dict[str, Any]] = [*grid(dict, **others).values()]
+    own: dict[Key, dict[str, Sequence[float]]] = {arm: {} for arm in arms}
+    for name, values in tried.items():
+        for arm in arms:
+            makers = (partial(make, **dict(arm.settings), **rest, **unset) for rest in pooled)
+            if name in RATES or any(has_setting(maker, name, values) for maker in makers):
+                own[arm][name] = values
+        if not any(name in own[arm] for arm in arms):
+            make(**dict(arms[0].settings), **pooled[0], **unset | {name: values[0]})  # its error names the known keys
+            raise KnobError(name, SAME_RUN)
+    return {line: values for arm in arms for line, values in search.lines(arm, own[arm]).items()}
+
+
+def _warn_of_pooling(others: Mapping[str, Sequence[Any]]) -> None:
+    """Warn if a function's runs get one value although they differ in more than seeds, and nobody has asked for it."""
+    if pooled := [name for name, values in others.items() if len(values) > 1 and not is_seed(name)]:
+        got = f"got none, so all values of {' and '.join(pooled)} get one setting, the best on average"
+        warnings.warn(f"by: {got}; give by={pooled} to tune each separately, or by=[] to pool them", stacklevel=4)
 
 
 def _arms(by: Sequence[str], values: Mapping[str, Any], **replacements: Mapping[str, Any]) -> list[Key]:

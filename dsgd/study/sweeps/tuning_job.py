@@ -24,14 +24,18 @@ from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.described_runs import describe_runs, restore_key, restore_runs
 from dsgd.study.sweeps.jobs import Trainer
 from dsgd.study.sweeps.placement import digest_of, plain_settings
-from dsgd.study.sweeps.settings_grid import SettingsGrid
+from dsgd.study.sweeps.search import Search
+from dsgd.study.sweeps.settings_grid import MethodsGrid, SettingsGrid
 from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
+from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, without_test_columns
 from dsgd.training.run import Run
+from dsgd.training.settings.parameters import without
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.validation.fit import check as check_run
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
+SAME_RUN = "got the same tuning run for every value; expected a setting that it uses"
 
 Scored = tuple[dict[Key, Choice], Criterion, Results]
 
@@ -41,19 +45,18 @@ class DerivedRuns:
     """Derives each run of a resumed tuning from the recorded one that has its other values."""
 
     runs: Mapping[Key, Run]
-    setting: str
 
     def __call__(self, **values: Any) -> Run:
-        tuned = {self.setting: values.pop(self.setting)}
-        return SettingsGrid(next(run for key, run in self.runs.items() if key.fits(values)), tuned)()
+        key = next(key for key in self.runs if all(key.fits({name: values[name]}) for name, _ in key.settings))
+        return SettingsGrid(self.runs[key], without(values, *key.keys()))()
 
 
-NO_FUNCTION = (TypedSettings, SettingsGrid, DerivedRuns)  # the kinds of `make` that job.json can describe
+NO_FUNCTION = (TypedSettings, SettingsGrid, MethodsGrid, DerivedRuns)  # the kinds of `make` that job.json can describe
 
 
 @dataclass(frozen=True)
 class TuningJob:
-    """The values that each arm tries first, in `grids`. Scores are means over the values of the `others`."""
+    """The values that each line of the `search` tries first, in `grids`. Scores are means over the `others`."""
 
     kind: ClassVar[str] = "tuning"
     make: Callable[..., Run]
@@ -66,6 +69,7 @@ class TuningJob:
     widen: int
     setting: str = "lr"
     unsupported: Sequence[Mapping[str, Any]] = ()  # the values and the error of each skipped combination
+    further: Sequence[str] = ()  # the settings that are searched together with `setting`
 
     def __post_init__(self) -> None:
         if self.maximize and self.minimize:
@@ -79,12 +83,18 @@ class TuningJob:
             raise bad_value("widen", self.widen, "a whole number, at least 0")
         if self.validation is not None:
             _check_validation(self.validation)
+        if self.validation == 0:
+            check_score(self.maximize, self.minimize)
+
+    @property
+    def search(self) -> Search:
+        return Search([self.setting, *self.further])
 
     def samples(self) -> Iterator[Run]:
         first = {name: values[0] for name, values in self.others.items()}
-        for arm, values in self.grids.items():
+        for line, values in self.grids.items():
             for value in values:
-                yield self.make(**arm, **first, **{self.setting: value})
+                yield self.make(**line, **first, **{self.search.setting_of(line): value})
 
     def describe(self) -> dict[str, Any]:
         if callable(self.maximize or self.minimize) or not isinstance(self.make, NO_FUNCTION):
@@ -95,11 +105,13 @@ class TuningJob:
         return vars(self) | values | {"make": make, "grids": grids}
 
     def _first_runs(self) -> dict[Key, Run]:
-        """Return the run with an arm's first value, for each combination of the other settings."""
+        """Return the run with a line's first value, for each combination of the other settings."""
         runs: dict[Key, Run] = {}
-        for arm, values in self.grids.items():
-            make = partial(self.make, **{self.setting: values[0]})
-            compared = {name: [value] for name, value in arm.settings} | dict(self.others)
+        for line, values in self.grids.items():
+            if not values:
+                continue
+            make = partial(self.make, **{self.search.setting_of(line): values[0]})
+            compared = {name: [value] for name, value in line.settings} | dict(self.others)
             runs |= grid(make, **compared) | grid(make, **compared | dict(self.confirm_on))
         return with_names(runs)
 
@@ -109,52 +121,63 @@ class TuningJob:
         if isinstance(make, dict):
             make = TypedSettings(**make)
         elif runs := restore_runs(make):
-            make = DerivedRuns(runs, description["setting"])
+            make = DerivedRuns(runs)
         else:
             return None
         grids = {restore_key(arm): values for arm, values in description["grids"]}
         return cls(**dict(description, make=make, grids=grids, others=dict(restore_key(description["others"]))))
 
     def conduct(self, trainer: Trainer) -> Scored:
-        """Train each arm's values, then those that the rule asks for. Return the choices, criterion and runs."""
+        """Train each line's values, then those that the rule asks for. Return their choices, criterion and runs."""
         kept = replace(trainer.kept, keeping=replace(trainer.kept.keeping, final_state_mb=0))  # no run gets longer
-        train = partial(train_runs, trainer=replace(trainer, kept=kept))
+        train = partial(self._train, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
-        wanted = {arm: values for arm, values in self.grids.items() if values}
-        arms = [*wanted]
+        wanted = {line: values for line, values in self.grids.items() if values}
+        lines = [*wanted]
         for room in range(self.widen, -1, -1):
             histories |= train(self._round(wanted))
             found = Results(histories)
             criterion = criterion_of(found, self.maximize, self.minimize)
-            choices = {arm: criterion.choice(found.select(**dict(arm.settings)), room, self.setting) for arm in arms}
-            if room and self.setting not in RATES:
-                choices = {arm: replace(one, wanted=self._next_value(arm, one)) for arm, one in choices.items()}
-            if not (wanted := {arm: [one.wanted] for arm, one in choices.items() if one.wanted is not None}):
+            choices = {line: self._choice(line, found, criterion, room) for line in lines}
+            if not (wanted := {line: [one.wanted] for line, one in choices.items() if one.wanted is not None}):
                 break
         if self.confirm_on:
             choices |= replace(self, others={**self.others, **self.confirm_on}).confirm(choices, criterion, train)
         return choices, criterion, found
 
-    def _next_value(self, arm: Key, choice: Choice) -> float | None:
+    def _train(self, runs: Mapping[Key, Run], trainer: Trainer) -> Results:
+        found = train_runs(runs, trainer=trainer)
+        return without_test_columns(found) if self.validation == 0 else found
+
+    def _choice(self, line: Key, found: Results, criterion: Criterion, room: int) -> Choice:
+        """Choose among the runs of a line; `room` values may still be added."""
+        setting = self.search.setting_of(line)
+        choice = criterion.choice(found.select(**dict(line.settings)), room, setting)
+        if room and setting not in RATES:
+            return replace(choice, wanted=self._next_value(line, choice))
+        return choice
+
+    def _next_value(self, line: Key, choice: Choice) -> float | None:
         """Return a value that the runs support beyond the end of the grid, if the best one lies there."""
         tried = [*choice.means] if choice.best == min(choice.means) else [*reversed(choice.means)]
         for value in _values_beyond(*tried[:2]) if choice.best == tried[0] and len(tried) > 1 else ():
             with suppress(ValueError):
-                for run in self._of(arm, [value]).values():
+                for run in self._of(line, [value]).values():
                     check_run(run)
                 return value
         return None
 
     def check(self, choices: Mapping[Key, Choice], error: type[Exception] = InputError) -> None:
         """Raise the `error` for an arm without a value that can be taken."""
-        for arm, choice in choices.items():
+        for arm, line in self.search.best_lines(choices).items():
+            choice, setting = choices[line], self.search.setting_of(line)
             if choice.best is None:
                 tried = ", ".join(f"{one:g}{' (failed)' * (one in choice.failed)}" for one in choice.means)
                 named = f" for {arm}" if arm.settings else ""
                 wanted = f"a value that trains{named}; try other values, or a lower learning rate"
-                if self.setting in RATES:
+                if setting in RATES:
                     wanted = f"a learning rate that trains, with no failed one next to it{named}; begin with lower ones"
-                raise error(f"{self.setting}: got {tried}; expected {wanted}")
+                raise error(f"{setting}: got {tried}; expected {wanted}")
 
     def warnings(
         self, choices: Mapping[Key, Choice], criterion: Criterion, found: Results, widen: str, confirm_on: str
@@ -163,77 +186,77 @@ class TuningJob:
 
         `widen` and `confirm_on` are these options as the user types them.
         """
-        name, noun = self.setting, "learning rate" if self.setting in RATES else "value"
         if not (self.maximize or self.minimize):
             run = self.make(**dict(next(iter(found)).settings))
             if run.keep_best or stopping_rule(run):
                 yield (
-                    f"{name}: tuning ignores keep_best and early_stopping, and scores the model of the last step; "
-                    "to score the best step, minimize best.validation_loss_mean_model"
+                    f"{self.setting}: tuning ignores keep_best and early_stopping, and scores the model of the last "
+                    "step; to score the best step, minimize best.validation_loss_mean_model"
                 )
-        for arm, choice in choices.items():
+        yield from self.search.edge_warnings(choices)
+        lines = self.search.by_arm(choices)
+        for arm, line in self.search.best_lines(choices).items():
+            choice, name = choices[line], self.search.setting_of(line)
             if (best := choice.best) is None:
                 continue
+            noun = "learning rate" if name in RATES else "value"
             named = f" for {arm}" if arm.settings else ""
             if best in (min(choice.means), max(choice.means)):
-                grows = name in RATES or self._next_value(arm, choice) is not None
+                grows = name in RATES or self._next_value(line, choice) is not None
                 remedy = f"raise {widen}, or begin with other {noun}s" if grows else "the grid cannot grow beyond it"
                 yield f"{name}: the {noun} {best:g} is at an end of those tried{named}; {remedy}"
-            top = choice.skipped or max(choice.means, key=choice.means.__getitem__)
-            if choice.means[top] > choice.means[best]:
-                if top in choice.failed:
-                    reason = "some of its runs failed"
-                elif choice.confirmation:
-                    reason = "confirm_on did not confirm it"
-                else:
-                    reason = "a neighbouring learning rate failed. This can reverse a ranking; "
-                    reason += f"test it on more seeds with {confirm_on}"
-                got = f"chose {best:g}{named} ({format_scores(choice, criterion.sign)})"
-                yield f"{name}: {got}; {top:g} scores better, but {reason}"
+            for other in lines[arm]:
+                top, reason = _passed_over(choices[other], confirm_on)
+                if choices[other].means[top] > choice.means[best]:
+                    got = f"chose {best:g}{self._fixed_text(line)}{named} ({format_scores(choice, criterion.sign)})"
+                    yield f"{name}: {got}; {top:g}{self._fixed_text(other)} scores better, but {reason}"
             # The score of a run that has missed the target is no measured cost.
-            runs = found.select(**dict(arm.settings), **{name: best})
+            runs = found.select(**dict(line.settings), **{name: best})
             if missed := criterion.missed(runs):
                 got = f"a target that {missed} of {len(runs)} runs miss at the best {noun}{named}"
                 yield f"minimize: got {got}; they count by how close they come, so train longer"
 
+    def _fixed_text(self, line: Key) -> str:
+        fixed = self.search.fixed_in(line)
+        return f" with {format_values(fixed)}" if fixed else ""
+
     def confirm(
         self, choices: Mapping[Key, Choice], criterion: Criterion, train: Callable[[Mapping[Key, Run]], Results]
     ) -> dict[Key, Choice]:
-        """Train each skipped rate beside its arm's cautious choice, and return the new choices of these arms."""
-        pairs = {arm: (choice.rate, choice.skipped) for arm, choice in choices.items() if choice.skipped}
+        """Train each skipped rate beside its line's cautious choice, and return the new choices of these lines."""
+        pairs = {line: (choice.rate, choice.skipped) for line, choice in choices.items() if choice.skipped}
         if not pairs:
             return {}
         found = train(self._round(pairs))
         confirmed = {}
-        for arm, (cautious, skipped) in pairs.items():
+        for line, (cautious, skipped) in pairs.items():
             # Only the new runs count: the tuning runs selected the skipped rate, so they are biased in its favour.
-            again = criterion.choice(found.select(**dict(arm.settings)), 0, self.setting)
+            again = self._choice(line, found, criterion, 0)
             best = skipped if skipped not in again.failed and again.means[skipped] > again.means[cautious] else cautious
-            confirmed[arm] = replace(choices[arm], best=best, confirmation=replace(again, best=best))
+            confirmed[line] = replace(choices[line], best=best, confirmation=replace(again, best=best))
         return confirmed
 
     def _round(self, wanted: Mapping[Key, Sequence[float]]) -> dict[Key, Run]:
-        """Return the runs of some arms. Unnamed objects are numbered among all arms, so alike in every round."""
-        names = {arm: labels_of(arm) for arm in with_names(self.grids)}
+        """Return the runs of some lines. Unnamed objects are numbered among all lines, so alike in every round."""
+        names = {line: labels_of(line) for line in with_names(self.grids)}
         runs = {}
-        for arm, values in wanted.items():
-            for key, run in self._of(arm, values).items():
-                runs[key.shown_as(Key(**dict(key.shown) | names[arm]))] = run
+        for line, values in wanted.items():
+            for key, run in self._of(line, values).items():
+                runs[key.shown_as(Key(**dict(key.shown) | names[line]))] = run
         return runs
 
-    def _of(self, arm: Key, rates: Sequence[float]) -> dict[Key, Run]:
-        """Return an arm's runs at these rates. Raise ValueError if the rate makes no difference to them."""
-        values = {**{name: [value] for name, value in arm.settings}, **self.others, self.setting: rates}
+    def _of(self, line: Key, rates: Sequence[float]) -> dict[Key, Run]:
+        """Return a line's runs at these rates. Raise ValueError if the rate makes no difference to them."""
+        setting = self.search.setting_of(line)
+        values = {**{name: [value] for name, value in line.settings}, **self.others, setting: rates}
         runs = grid(self._run, **values)
         first = [*runs.values()][: len(rates)]
-        if self.setting not in RATES:
+        if setting not in RATES:
             if len(first) > 1 and len({(repr(run), digest_of(run)) for run in first}) == 1:
-                raise KnobError(
-                    self.setting, "got the same tuning run for every value; expected a setting that it uses"
-                )
+                raise KnobError(setting, SAME_RUN)
         elif len(first) > 1 and len({tuple(run.when(t).lr for t in range(run.steps)) for run in first}) == 1:
             wanted = "a run with lr=lr, and with it in a scheduler's own rates, such as max_lr"
-            key = self.setting if isinstance(self.make, NO_FUNCTION) else "make"
+            key = setting if isinstance(self.make, NO_FUNCTION) else "make"
             raise KnobError(key, f"got the same learning rates for every lr; expected {wanted}")
         return runs
 
@@ -244,6 +267,8 @@ class TuningJob:
         data = self._data_of(run)
         changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0, "keep_best": ""}
         changes |= {"early_stopping": None} if stopping_rule(run) else {}  # other data and metrics may lack its column
+        if self.validation == 0:
+            changes["metrics"] = tuple(metric for metric in run.metrics if not isinstance(metric, TEST_METRICS))
         if self.maximize or self.minimize:
             return replace(run, **changes)
         # Tuning reads the first row and the last one of the mean model.
@@ -251,7 +276,9 @@ class TuningJob:
         return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
 
     def _data_of(self, run: Run) -> DataSource:
-        """Return a run's data with validation examples in place of the test set."""
+        """Return a run's data with validation examples in place of the test set, unless none are held out."""
+        if self.validation == 0:
+            return run.task.data
         data = run.task.data.load()
         if self.validation is None and data.validation is not None:
             return HeldOutSplit(run.task.data)
@@ -266,22 +293,51 @@ class TuningJob:
         return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
 
 
+def _passed_over(choice: Choice, confirm_on: str) -> tuple[float, str]:
+    """Return the value that a line's choice may have passed over for its failures, and the reason."""
+    top = choice.skipped or max(choice.means, key=choice.means.__getitem__)
+    if top in choice.failed:
+        return top, "some of its runs failed"
+    if choice.confirmation:
+        return top, "confirm_on did not confirm it"
+    remedy = f"test it on more seeds with {confirm_on}"
+    return top, f"a neighbouring learning rate failed. This can reverse a ranking; {remedy}"
+
+
+def pooled_settings(others: Mapping[str, Sequence[Any]]) -> str:
+    """List the values over which each score is a mean, as in "seed=0,1 n=4,8"."""
+    return " ".join(f"{name}={','.join(map(str, values))}" for name, values in _plain_lists(others).items())
+
+
+def trials_note(trials: Mapping[Key, int], pooled: str) -> str:
+    """Say how many trials each arm has had, and over which settings a trial's score is the mean."""
+    counts = [f"{count} for {arm}" if arm.settings else str(count) for arm, count in with_names(trials).items()]
+    mean = f" Each score is the mean over {pooled}." if pooled else ""
+    return f"Trials: {'; '.join(counts)}.{mean}"
+
+
 def _plain_lists(swept: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
     keys: dict[str, Iterable[Key]] = {name: with_names(grid(dict, value=values)) for name, values in swept.items()}
     return {name: [plain_settings(key)["value"] for key in keys[name]] for name in swept}
 
 
-def tuned_setting(swept: Mapping[str, Sequence[Any]], search: str | None, example: str) -> str:
-    """Return the swept setting to tune: `search`, else the learning rate, else the only one with numbers."""
+def searched_settings(swept: Mapping[str, Sequence[Any]], search: Sequence[str], example: str) -> Search:
+    """Return the swept settings to tune: `search`, else the learning rate, else the only one with numbers."""
     numeric = [
         name for name, values in swept.items() if not is_seed(name) and all(type(one) in (int, float) for one in values)
     ]
     if not numeric:
         raise ConfigError(f"got nothing to tune; expected a setting with several numbers, such as {example}")
-    names = [search] if search else [name for name in numeric if name in RATES] or numeric
-    if len(names) > 1 or names[0] not in numeric:
-        raise KnobError("search", f"got {search or 'none'}; expected the setting to tune: {' or '.join(numeric)}")
-    return names[0]
+    wanted = f"expected the setting to tune: {' or '.join(numeric)}"
+    for name in search:
+        if name not in numeric:
+            raise KnobError("search", f"got {name}; {wanted}")
+    if search:
+        return Search.of(dict.fromkeys(search))
+    names = [name for name in numeric if name in RATES] or numeric
+    if len(names) > 1:
+        raise KnobError("search", f"got none; {wanted}")
+    return Search(names)
 
 
 def is_seed(setting: str) -> bool:
@@ -314,7 +370,12 @@ def format_scores(choice: Choice, sign: int) -> str:
     return f"{text}; with confirm_on {format_scores(choice.confirmation, sign)}" if choice.confirmation else text
 
 
+def format_values(values: Mapping[str, float]) -> str:
+    """List searched values, as in "lr=0.1 algorithm.beta=0.9"."""
+    return " ".join(f"{name}={value:g}" for name, value in values.items())
+
+
 def _check_validation(validation: int | float) -> None:
     is_number = isinstance(validation, Real) and not isinstance(validation, bool)
-    if not is_number or not (0 < validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
+    if not is_number or not (0 <= validation < 1 or (isinstance(validation, Integral) and validation >= 1)):
         raise bad_value("validation", validation, "a number of examples, or a fraction between 0 and 1")

@@ -256,7 +256,11 @@ def _found(name: str, within: Sequence[str] | None, home: Sequence[str]) -> Modu
     if loaded is not None and not (name in _READ and isinstance(_loader_of(loaded), Loader)):
         return getattr(loaded, "__spec__", None) or _folder(name)
     finders = (getattr(finder, "find_spec", None) for finder in sys.meta_path if finder is not _FINDER)
-    found = next((spec for find in finders if find and (spec := find(name, within))), None)
+    try:
+        found = next((spec for find in finders if find and (spec := find(name, within))), None)
+    except KeyError:  # Python finds a folder without __init__.py only once its parent is imported
+        found = _folder(name)
+        found.submodule_search_locations = [str(Path(parent, name.rpartition(".")[2])) for parent in within or ()]
     if found is None and within is None:
         found = PathFinder.find_spec(name, home)
     if found is None and name in _READ and Path(_READ[name].file).is_file():  # it was on a path that has been removed

@@ -1,0 +1,169 @@
+"""The result of `dsgd.tune`: the runs with the best values, and the score of every trial."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from dsgd._imports import import_pandas
+from dsgd.errors import InputError
+from dsgd.reports.display import element
+from dsgd.reports.paper_table import plain_table
+from dsgd.study.analysis.keys import Key, labels_of
+from dsgd.study.analysis.names import with_names
+from dsgd.study.sweeps.search import Search
+from dsgd.study.sweeps.tuning import RATES, Choice
+from dsgd.study.sweeps.tuning_job import format_scores, format_values, score_texts, trials_note
+from dsgd.training.run import Run
+
+if TYPE_CHECKING:
+    import pandas as pd  # type: ignore[import-untyped]  # its types are another package
+
+
+@dataclass(frozen=True)
+class Tried:
+    """All trials of a tuning: the choice of each line, each arm's number of trials, and the pooled settings."""
+
+    search: Search
+    choices: Mapping[Key, Choice]
+    trials: Mapping[Key, int]
+    pooled: str = ""
+
+
+class Tuned(Mapping[Key, Run]):
+    """The result of `dsgd.tune`: a mapping from keys to the runs with the best values.
+
+    Pass it to `dsgd.sweep` or `dsgd.equivalence`. Printing it shows the score of every trial, each arm's number of
+    trials, and the settings over which a score is the mean.
+
+    Attributes:
+        column: The name of the score. A `test_*` column was evaluated on the validation set.
+
+    >>> import dsgd
+    >>> tuned = dsgd.tune(topology="ring", n=4, batch_size=32, steps=10, lr=[0.25, 0.5, 1])
+    >>> tuned.rate()
+    0.5
+    >>> scores = tuned.to_dataframe()  # doctest: +SKIP
+    """
+
+    _setting = "lr"  # for the pickles of dsgd 0.3
+    _out = "runs/tuned"  # the folder that it suggests for the final runs
+
+    def __init__(
+        self, runs: Mapping[Key, Run], choices: Mapping[Key, Choice], column: str, sign: int, setting: str = "lr"
+    ) -> None:
+        """Keep the outcome of a tuning.
+
+        Args:
+            runs: The runs by their keys, on all training examples.
+            choices: The tuning of each arm, by the key of its settings. Its scores are negated if lower is better.
+            column: The name of the score.
+            sign: 1 if higher values of the column are better, else -1.
+            setting: The name of the tuned setting.
+        """
+        self._runs, self.choices, self.column, self._sign = dict(runs), dict(choices), column, sign
+        self._setting = setting
+
+    def __getitem__(self, key: Key) -> Run:
+        return self._runs[key]
+
+    def __iter__(self) -> Iterator[Key]:
+        return iter(self._runs)
+
+    def __len__(self) -> int:
+        return len(self._runs)
+
+    @cached_property
+    def _tried(self) -> Tried:
+        """Return the trials that the constructor's arguments show. `dsgd.tune` replaces them."""
+        search = Search([self._setting])
+        return Tried(search, self.choices, search.trials(self.choices, self.choices))
+
+    def best(self, **arm: Any) -> dict[str, float]:
+        """Return one arm's best value of each searched setting that it has.
+
+        Args:
+            arm: The settings that select the arm, such as `run="ours"`. A single arm needs none.
+
+        Raises:
+            InputError: The settings match no arm, or several.
+        """
+        tried = self._tried
+        found = [key for key in with_names(tried.trials) if key.fits(arm)]
+        if len(found) != 1:
+            arms = "; ".join(map(str, tried.trials))
+            raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
+        line = tried.search.best_lines(tried.choices).get(found[0])
+        return {} if line is None else tried.search.best_values(line, tried.choices[line])
+
+    def rate(self, **arm: Any) -> float:
+        """Return one arm's best learning rate, or else its best value of the first setting that `search` named.
+
+        Args:
+            arm: The settings that select the arm, such as `topology="ring"`. A single arm needs none.
+
+        Raises:
+            InputError: The settings match no arm, or several.
+        """
+        values = self.best(**arm)
+        if self._setting not in values:
+            raise InputError(f"got {Key(**arm)}, which has no {self._setting}; expected an arm that has it")
+        return values[self._setting]
+
+    def to_dataframe(self) -> pd.DataFrame:
+        """Return a pandas DataFrame with a row for each trial.
+
+        Its columns are the arm's settings, the tuned settings, the mean validation `score`, `failed` and `chosen`.
+        """
+        search, choices = self._tried.search, self._tried.choices
+        best_lines = search.best_lines(choices).values()
+        rows = []
+        for line, choice in with_names(choices).items():
+            for value, mean in choice.means.items():
+                failed = value in choice.failed
+                outcome = {"score": math.nan if failed else self._sign * mean, "failed": failed}
+                outcome["chosen"] = line in best_lines and value == choice.best
+                rows.append(labels_of(line) | {search.setting_of(line): value} | outcome)
+        return import_pandas().DataFrame(rows)
+
+    def _repr_html_(self) -> str:
+        if len(self._tried.search.names) > 1 or len(self.choices) < len(self._tried.trials):
+            return element("pre", repr(self))
+        values = sorted({value for choice in self.choices.values() for value in choice.means})
+        rows = []
+        for arm, choice in with_names(self.choices).items():
+            scores = score_texts(choice, self._sign)
+            rows.append(
+                [*map(str, labels_of(arm).values()), f"{choice.rate:g}", *(scores.get(one, "") for one in values)]
+            )
+        heads = [*next(iter(self.choices)).keys(), f"best {self._setting}", *(f"{value:g}" for value in values)]
+        seed = 1 + max(run.seed for run in self.values())
+        calls = [f"dsgd.sweep(tuned, seed=range({seed}, {seed + 3}), out={self._out!r})", "tuned.to_dataframe()"]
+        title = f"{self.column.replace('test_', 'validation_', 1)} by {self._setting}"
+        return plain_table(heads, rows, [trials_note(self._tried.trials, self._tried.pooled)])._html(title, calls)
+
+    def __repr__(self) -> str:
+        tried = self._tried
+        is_held_out = "test_" in self.column or "validation_" in self.column
+        examples = " on held-out examples" if is_held_out else ""
+        settings = ["learning rate" if name in RATES else name for name in tried.search.names]
+        text = [f"{self.column}{examples}, by {' and '.join(settings)}"]
+        for arm in tried.trials:
+            text += self._arm_in_print(arm)
+        return "\n".join([*text, trials_note(tried.trials, tried.pooled)])
+
+    def _arm_in_print(self, arm: Key) -> list[str]:
+        """Return an arm's best values with its scores, which stand below them if it has several lines."""
+        search, choices = self._tried.search, self._tried.choices
+        lines = search.by_arm(choices).get(arm)
+        if not lines:
+            return [f"{arm} has none of these settings"]
+        best = search.best_lines(choices)[arm]
+        opening = f"{arm} {format_values(search.best_values(best, choices[best]))}".strip()
+        scores = {line: f"({format_scores(choices[line], self._sign)})" for line in lines}
+        if len(lines) == 1:
+            return [f"{opening}  {scores[best]}"]
+        return [opening, *(f"  {format_values(search.fixed_in(line))}  {scores[line]}" for line in lines)]

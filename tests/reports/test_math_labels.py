@@ -1,0 +1,53 @@
+"""With `math=True`, the formulas and citations of labels are markup. All other text stays text."""
+
+import pytest
+from matplotlib.text import Text
+
+import dsgd
+from dsgd.study import Key, Results
+
+NAMES = ["gt", "ours", "$5 or $x_1"]
+LABELS = {"gt": r"GT_1~\citep[p. 3]{g_t}", "ours": r"ours, $\beta = 2^{-1}$ & 5 %", "loss": r"$\|c\|_2$ of $\eta$ <b>"}
+RESULTS = Results({Key(run=name): [{"step": t, "loss": k + t} for t in (0, 1)] for k, name in enumerate(NAMES)})
+
+
+def body(table):
+    return [line.partition(" & ")[0] for line in table.latex().splitlines() if line.endswith(r"\\")][1:]
+
+
+def test_latex_gets_formulas_and_citations_only_on_request():
+    table = RESULTS.tabulate("loss", rows="run", labels=LABELS, math=True)
+    assert body(table) == [r"GT\_1~\citep[p. 3]{g_t}", r"ours, $\beta = 2^{-1}$ \& 5 \%", r"\$5 or \$x\_1"]
+    assert r"run & $\|c\|_2$ of $\eta$ \textless{}b\textgreater{} \\" in table.latex()
+    plain = RESULTS.tabulate("loss", rows="run", labels=LABELS)
+    assert body(plain)[0] == r"GT\_1\textasciitilde{}\textbackslash{}citep[p. 3]\{g\_t\}"
+    assert (table._repr_html_(), table.markdown(), table.csv()) == (plain._repr_html_(), plain.markdown(), plain.csv())
+    assert "<b>" not in table._repr_html_()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{}, {"col": "run"}, {"x": "run"}], ids=["legend", "titles", "ticks"])
+def test_figures_draw_formulas_whole_and_leave_out_citations(options, tmp_path):
+    figure = RESULTS.plot("loss", labels=LABELS, math=True, width=3, out=tmp_path / "a.svg", **options)
+    texts = {text.get_text(): text.get_parse_math() for text in figure.findobj(Text)}
+    assert texts["ours, $\\beta = 2^{-1}$ & 5\u00a0%"] is texts[LABELS["loss"]] is True
+    assert texts["GT_1"] is texts[NAMES[2]] is False
+    plain = RESULTS.plot("loss", labels=LABELS, **options)
+    assert not any(text.get_parse_math() for text in plain.findobj(Text) if "$" in text.get_text())
+
+
+@pytest.mark.parametrize(("label", "wanted"), [("$\beta$", "a raw string"), (r"$\unknown$", "mathtext")])
+def test_a_formula_that_cannot_be_drawn_is_named(label, wanted):
+    with pytest.raises(ValueError, match=f"^labels: got .*{wanted}"):
+        RESULTS.plot("loss", labels={"ours": label}, math=True)
+
+
+@pytest.mark.slow
+def test_the_commands_and_a_single_result_take_math(dsgd_command, tmp_path):
+    swept = dsgd.sweep(n=3, steps=1, model="linear", topology=["ring", "star"], out="out")
+    label = ["--label", r"ring=$C_n$ \cite{a}", "--math"]
+    assert dsgd_command("table", "out", *label, "--out", "a.tex")[0] == 0
+    assert r"$C_n$ \cite{a} &" in (tmp_path / "a.tex").read_text()
+    assert dsgd_command("plot", "out", "--label", r"ring=$\unknown$", "--math", "--out", "a.svg")[0] == 2
+    figure = swept.result(topology="ring").plot(labels={"step": "$t$"}, math=True)
+    assert figure.axes[0].xaxis.label.get_parse_math()

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dsgd.backends.processes import pickled
 from dsgd.backends.supervisor import BackendError
@@ -26,7 +26,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.gauges import NotStackable
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.ensemble.timesheet import Spending
-from dsgd.errors import WORKER_TRACEBACK, Diverged
+from dsgd.errors import WORKER_TRACEBACK
 from dsgd.introspection.user_frames import PLACE, TRACE, describe_error, keep_trace, mark_step, place_of
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
@@ -65,8 +65,8 @@ class Group(Protocol):
     def begin(self, environment: Environment) -> Start | None:
         """Prepare the next pass; return None if there is none. After a lost worker it is called without an `end`."""
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
-        """Take the result or the error of each run of the pass."""
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
+        """Take the result or the error of each run of the pass. A run with None ends in another call."""
 
 
 def train_group(backend: Any, group: Group, environment: Environment = None) -> None:
@@ -74,12 +74,12 @@ def train_group(backend: Any, group: Group, environment: Environment = None) -> 
     runs = group.runs
     is_stacked = len(runs) > 1
     while start := group.begin(environment):
+        if not is_stacked:
+            _train_in_turn(backend, group, start)
+            continue
         try:
-            if is_stacked:
-                saved = (start.worlds, start.keepers) if start.keepers else ()
-                outcomes = backend.train_pack(runs, start.observers, *saved)
-            else:
-                outcomes = [_train_alone(backend, run, start, index) for index, run in enumerate(runs)]
+            saved = (start.worlds, start.keepers) if start.keepers else ()
+            outcomes = backend.train_pack(runs, start.observers, *saved)
         except NotStackable:
             is_stacked = False
             continue  # the pass begins again, as after a lost worker
@@ -88,17 +88,20 @@ def train_group(backend: Any, group: Group, environment: Environment = None) -> 
         group.end(outcomes)
 
 
-def _train_alone(backend: Any, run: Run, start: Start, index: int) -> Outcome:
-    """Train the run with this index in a pass."""
-    saved: tuple[Any, ...] = ()
-    if start.keepers:
-        if start.keepers[index] is None:
-            return Diverged("it only fills rows")
-        saved = (start.worlds[index] if start.worlds else None, start.keepers[index])
-    try:
-        return cast("Result", backend.train(run, start.observers[index], *saved))
-    except Exception as error:
-        return error
+def _train_in_turn(backend: Any, group: Group, start: Start) -> None:
+    """Train the runs of a pass one by one. Each ends at once, so that a killed process loses no finished run."""
+    for index, run in enumerate(group.runs):
+        saved: tuple[Any, ...] = ()
+        if start.keepers:
+            if start.keepers[index] is None:  # it would only fill the rows of a stack
+                continue
+            saved = (start.worlds[index] if start.worlds else None, start.keepers[index])
+        outcomes: list[Outcome | None] = [None] * len(group.runs)
+        try:
+            outcomes[index] = backend.train(run, start.observers[index], *saved)
+        except Exception as error:
+            outcomes[index] = error
+        group.end(outcomes)
 
 
 def fail_group(group: Group, error: Exception) -> None:
@@ -202,12 +205,14 @@ class RemoteGroup:
         observers = [(self._observer(index, may_stop),) for index, may_stop in enumerate(asks)]
         return Start(observers, worlds, [one and _RemoteKeeper(self, index, *one) for index, one in enumerate(keepers)])
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
+        ended = {index: outcome for index, outcome in enumerate(outcomes) if outcome is not None}
         try:
             self._report()
         except Exception as error:
-            outcomes = [error] * len(outcomes)
-        self._ask("end", [_portable(outcome, partial(self.sent, index)) for index, outcome in enumerate(outcomes)])
+            ended = dict.fromkeys(ended, error)
+        portable = {index: _portable(outcome, partial(self.sent, index)) for index, outcome in ended.items()}
+        self._ask("end", [*map(portable.get, range(len(outcomes)))])
 
     def sent(self, index: int, tensors: Tensors) -> Any:
         """Return a value that the driver unpickles as these tensors of a run. Large ones are sent ahead."""

@@ -121,12 +121,12 @@ class _SignedGroup:
         self._row["first_step"] = start.worlds[0].step if start and start.worlds else 0
         return start
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
         times = self._timesheet.row()
         for activity in ACTIVITIES:  # stacked runs share the time equally
-            times[activity] /= len(outcomes)
+            times[activity] /= sum(outcome is not None for outcome in outcomes)
         row = self._row | {"replicas": self.runs[0].n} | times
-        self._group.end([self._signed(outcome, row) for outcome in outcomes])
+        self._group.end([None if outcome is None else self._signed(outcome, row) for outcome in outcomes])
         self._timesheet.reset()
 
     def _signed(self, outcome: Outcome, row: dict[str, Any]) -> Outcome:

@@ -58,9 +58,10 @@ class RecordedGroup:
         self.recordings = [Recorded(environment=environment or {}) for _ in self.runs]
         return Start([[one] for one in self.recordings])
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
         for one, run, outcome in zip(self.recordings, self.runs, outcomes, strict=True):
-            one.outcome = outcome
+            if outcome is not None:
+                one.outcome = outcome
             if isinstance(outcome, Result):
                 one.outcome, one.seconds = replace(outcome, run=run), outcome.seconds
 

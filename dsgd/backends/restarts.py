@@ -39,8 +39,8 @@ class Restartable:
     def begin(self, environment: Environment) -> Start | None:
         return None if self.failure else self.group.begin(environment)
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
-        first = outcomes[0]  # such an error is that of all runs
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
+        first = next(outcome for outcome in outcomes if outcome is not None)  # such an error is that of all runs
         is_returned = self.returnable and isinstance(first, OtherModel)
         if isinstance(first, Exception) and (is_returned or self._is_of_device(first)):
             self.failure = first

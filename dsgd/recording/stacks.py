@@ -112,11 +112,13 @@ class RecordedStack:
         keepers = [recorder.keeper if recorder else None for recorder in recorders] if self.checkpoints else []
         return Start([recorder.observers if recorder else () for recorder in recorders], worlds, keepers)
 
-    def end(self, outcomes: Sequence[Outcome]) -> None:
+    def end(self, outcomes: Sequence[Outcome | None]) -> None:
         """Close the folders. Raise OSError if one cannot be written, because the other runs would fail too."""
         ended: dict[str, tuple[int, BaseException | None]] = {}
         for index, recorder in [*self._open.items()]:
             outcome, error = outcomes[index], None
+            if outcome is None:
+                continue
             if not isinstance(outcome, Exception):
                 summary = recorder.finish(outcome)
             else:

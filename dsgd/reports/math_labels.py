@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dsgd.errors import bad_value
 from dsgd.reports.formatting import symbols, without_controls
 
-FORMULA = r"\$[^$]+\$"
+FORMULA = r"\\\$|\$(?:\\.|[^$\\])+\$"  # or an escaped dollar sign, which LaTeX and matplotlib read alike
 CITATION = r"~?\\cite[a-z]*\*?(?:\[[^\]]*\])*\{[^{}]*\}"  # also \citep[p. 3]{key}
 
 
@@ -19,11 +19,16 @@ class MathLabel(str):
 
 
 def with_math(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return the labels as those with markup. Raise KnobError for a formula whose backslash Python has read."""
+    """Return the labels as those with markup. Raise KnobError for the usual slips that LaTeX would stop at."""
     marked: dict[str, str] = {text: MathLabel(label) for text, label in labels.items()}
     for formula in markup_in(marked, FORMULA):
         if not formula.isprintable():
             raise bad_value("labels", formula, r'a raw string, such as r"$\beta$"')
+        if re.search(r"(?<!\\)%", formula):
+            raise bad_value("labels", formula, r"\% for a per cent sign within a formula")
+    for label in labels.values():
+        if "$" in re.sub(FORMULA, "", label):
+            raise bad_value("labels", label, r"dollar signs in pairs around formulas, and \$ for the sign itself")
     return marked
 
 

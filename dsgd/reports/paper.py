@@ -216,6 +216,7 @@ def drawn(
                 axes.set_title("")
             if (below := at.get((row + 1, column))) and below.xlabel == panel.xlabel:
                 axes.set_xlabel("")
+        _align_columns(drawing.axes, at)
         drawing.align_ylabels()
         lines = 0
         if scheme:
@@ -353,6 +354,18 @@ def _wrap_labels(every: Sequence[Axes], across: int, upright: int, formulas: Seq
             axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", title, re.S)))
         if not axes.yaxis.label.get_parse_math():
             axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
+
+
+def _align_columns(every: Sequence[Axes], panels: Mapping[tuple[int, int], Panel]) -> None:
+    """Give one x-range to the panels below each other that show the same runs. A logged column lacks step 0."""
+    stacks: dict[tuple[int, str, str], list[Axes]] = {}
+    for axes, ((_, column), panel) in zip(every, panels.items(), strict=True):
+        if not panel.ticks and not panel.limits[0] and math.isfinite(axes.dataLim.x0):
+            stacks.setdefault((column, panel.title, panel.xlabel), []).append(axes)
+    for stack in stacks.values():
+        limits = [limit for axes in stack for limit in axes.get_xlim()]
+        for axes in stack if len({*limits}) > 2 else ():
+            axes.set_xlim(min(limits), max(limits))
 
 
 def _join_groups(every: Sequence[Axes], panels: Sequence[Panel]) -> None:

@@ -67,6 +67,7 @@ class Request:
         files: The SHA-256 of each graph, matrix, weights or network file that the runs read, by its name.
         plugins: The names and hashes of the Python files that the command has loaded, also that of a study.
         named: The settings whose names in the keys take precedence over recorded values, as those of `dsgd.named` do.
+        tuned: The values that a tuning has chosen beside the learning rate, by the runs' labels, for tables.
     """
 
     entries: Sequence[Entry] = ()
@@ -81,6 +82,7 @@ class Request:
     files: dict[str, str] = field(default_factory=dict)
     plugins: list[Any] = field(default_factory=list)
     named: list[str] = field(default_factory=list)
+    tuned: dict[str, Any] = field(default_factory=dict)
 
     def place_in(self, folder: Path) -> Path:
         """Return the folder of its file and lock. A repeated request has the same one."""
@@ -93,8 +95,9 @@ class Request:
         if job:
             write_atomically(place / JOB, json.dumps(vars(job)) + "\n")
         content = vars(self) | {"entries": [*map(vars, self.entries)]}
-        if named := content.pop("named"):
-            write_atomically(place / NAMED, json.dumps({"settings": named}) + "\n")
+        names = {"settings": content.pop("named"), "tuned": content.pop("tuned")}
+        if any(names.values()):
+            write_atomically(place / NAMED, json.dumps(names) + "\n")
         write_atomically(place / REQUEST, json.dumps(content) + "\n")
 
 
@@ -119,7 +122,9 @@ def read_request(file: Path) -> Request:
     """Read a request's file. Raise ValueError if it is damaged, or OSError."""
     content = json_in(file)
     with suppress(OSError, ValueError, TypeError, KeyError):
-        content["named"] = [*map(str, json_in(file.with_name(NAMED))["settings"])]
+        names = json_in(file.with_name(NAMED))
+        content["named"] = [*map(str, names["settings"])]
+        content["tuned"] = {label: dict(values) for label, values in dict(names["tuned"]).items()}
     with suppress(TypeError, KeyError):
         entries = [Entry(**entry) for entry in content["entries"]]
         request = Request(**content | {"entries": entries})

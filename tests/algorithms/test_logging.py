@@ -3,6 +3,7 @@
 import math
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -98,6 +99,17 @@ def test_each_seed_of_a_sweep_has_its_own_values(small, logs, options, tmp_path)
     assert len({history[-1]["correction"] for history in swept.values()}) == 3
 
 
+@pytest.mark.slow
+def test_runs_that_leave_their_stack_are_finished_one_by_one(small, tmp_path):
+    finished = []
+
+    def count_summaries(key):
+        return [SimpleNamespace(stepped=lambda step: finished.append(len([*tmp_path.glob("runs/*/summary.json")])))]
+
+    dsgd.sweep(small(algorithm=Leaky(logs="mean"), steps=5), seed=range(3), out=tmp_path, observers=count_summaries)
+    assert finished[-15:] == [0] * 5 + [1] * 5 + [2] * 5
+
+
 def test_a_value_stays_until_the_next_one_and_nan_is_not_averaged_away(small):
     def values(step, x):
         if not step.gossips:
@@ -149,3 +161,10 @@ def test_plots_tables_and_loggers_have_the_column(small, tmp_path, monkeypatch):
     assert [*line.get_ydata()] == values
     assert [row[-1].mean for row in loaded.tabulate("correction").entries] == [values[-1], None]
     assert [*filter(None, tracked)] == values
+
+
+@pytest.mark.slow
+def test_a_logged_column_below_another_has_the_same_x_axis(small, tmp_path):
+    swept = dsgd.sweep(small(algorithm=Leaky(), steps=4, measure_every=2), lr=[0.1, 0.2], out=tmp_path)
+    figure = swept.plot("consensus_distance", "correction", col="lr", log="")
+    assert (len(figure.axes), len({axes.get_xlim() for axes in figure.axes})) == (4, 1)

@@ -36,10 +36,18 @@ def test_figures_draw_formulas_whole_and_leave_out_citations(options, tmp_path):
     assert not any(text.get_parse_math() for text in plain.findobj(Text) if "$" in text.get_text())
 
 
-@pytest.mark.parametrize(("label", "wanted"), [("$\beta$", "a raw string"), (r"$\unknown$", "mathtext")])
+@pytest.mark.parametrize(
+    ("label", "wanted"),
+    [("$\beta$", "a raw string"), (r"$\unknown$", "mathtext"), (r"US$5 & $\beta$", "in pairs"), ("$9%$", "per cent")],
+)
 def test_a_formula_that_cannot_be_drawn_is_named(label, wanted):
     with pytest.raises(ValueError, match=f"^labels: got .*{wanted}"):
         RESULTS.plot("loss", labels={"ours": label}, math=True)
+
+
+def test_an_escaped_dollar_sign_starts_no_formula():
+    table = RESULTS.tabulate("loss", rows="run", labels={"gt": r"\$5 & \$6 of $x$"}, math=True)
+    assert r"\$5 \& \$6 of $x$ & " in table.latex()
 
 
 @pytest.mark.slow

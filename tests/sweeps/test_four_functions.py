@@ -100,7 +100,7 @@ def test_each_compared_setting_is_tuned_separately_as_by_the_command(dsgd_comman
 
 @pytest.mark.usefixtures("scored")
 def test_a_tuning_has_a_data_frame(monkeypatch):
-    monkeypatch.setattr("dsgd.study.sweeps.tune.import_pandas", lambda: type("pandas", (), {"DataFrame": list}))
+    monkeypatch.setattr("dsgd.study.sweeps.tuned.import_pandas", lambda: type("pandas", (), {"DataFrame": list}))
     rows = dsgd.tune(**TINY | {"n": [4]}, lr=[0.2, 0.4, 1.6, 3.2]).to_dataframe()
     assert rows[1] == {"n": 4, "lr": 0.4, "score": 0.9, "failed": False, "chosen": True}
     assert [(row["failed"], row["chosen"]) for row in rows[2:]] == [(False, False), (True, False)]

@@ -78,6 +78,20 @@ def test_each_method_tries_the_combinations_that_it_has(scored, form):
     assert note in tuned._repr_html_()
 
 
+def test_a_functions_setting_counts_if_any_value_of_another_uses_it(scored):
+    def make(lr, momentum, clip):
+        return dsgd.Run(**TINY, lr=lr, optimizer={"momentum": momentum}, clip_norm=clip if momentum else 0)
+
+    grid = {"lr": [0.1, 0.2], "momentum": [0, 0.9], "clip": [1, 2]}
+    assert "Trials: 8." in repr(dsgd.tune(make, search=[*grid], **grid, widen=0))
+
+
+@pytest.mark.slow
+def test_a_score_that_a_baseline_does_not_log_is_named():
+    with pytest.raises(ValueError, match=r"^minimize: got correction, which run=plain does not measure"):
+        dsgd.tune(methods(), lr=[0.1, 0.2], steps=2, minimize="correction")
+
+
 def test_a_method_without_any_searched_setting_stays_as_it_is(scored):
     grid = {name: GRID[name] for name in ("algorithm.beta", "algorithm.momentum")}
     runs = {name: run.with_settings(lr=0.2) for name, run in methods().items()}
@@ -177,10 +191,10 @@ def test_validation_0_trains_on_all_examples_and_hides_the_test_set(dsgd_command
 
 def test_every_metric_that_reads_the_test_set_is_known():
     readers = {kind for kind in METRICS.values() if "snapshot.test" in getsource(getmodule(kind))}
-    assert readers == {METRICS["accuracy"], *TEST_METRICS}
+    assert readers == {METRICS["accuracy"], METRICS["merging"], *TEST_METRICS}
     x = torch.randn(24, 3, generator=torch.Generator().manual_seed(0))
     train, *tests = (TensorDataset(part, torch.arange(8) % 2) for part in x.split(8))
-    run = dsgd.Run(model="linear", n=2, batch_size=2, steps=1, metrics=["accuracy"], twins=["centralized"])
+    run = dsgd.Run(model="linear", n=2, batch_size=2, steps=1, metrics=["accuracy", "merging"], twins=["centralized"])
     one, other = (dsgd.train(run, task=(train, test)).history[-1] for test in tests)
     assert {is_test_column(name) for name in one if one[name] != other[name]} == {True}
 
@@ -202,6 +216,34 @@ def test_the_command_searches_several_settings_and_resumes(dsgd_command, search)
         assert dsgd_command(*shlex.split(row["command"])[1:])[0] == 0
     run = dsgd.load_runs("out").result(algorithm="qg_dsgdm").run
     assert {"lr": run.lr, "algorithm.momentum": run.scheme.momentum} == joint["best_values"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", [dict, dsgd.named])
+def test_loaded_tables_show_the_tuned_values_as_the_sweep_did(scored, form, dsgd_command):
+    tuned = dsgd.tune(form(methods()), search=[*GRID], **GRID, widen=0)
+    swept = dsgd.sweep(tuned, seed=[1, 2], out="out")
+    expected = [["ours", "0.2", "0.6", ""], ["plain", "0.2", "", ""], ["qg", "0.2", "", "0.9"]]  # 0.9 is the default
+    for results in (swept, dsgd.load_runs("out")):
+        for table in (results.tabulate(), results.tabulate(rows="run"), results.tabulate(rows="run", show=[*GRID])):
+            assert (table.columns[:4], [row[:4] for row in table.rows]) == (["run", *GRID], expected)
+        assert [text.get_text() for text in results.plot().legends[0].get_texts()] == [*methods()]
+    assert dsgd_command("table", "out", "--rows", "run", "--label", "algorithm.beta=B")[1].split()[:3] == [
+        "run",
+        "lr",
+        "B",
+    ]
+
+
+@pytest.mark.slow
+def test_a_loaded_parameter_at_its_default_is_not_blank():
+    dsgd.sweep(**TINY, steps=1, algorithm="qg_dsgdm", **{"algorithm.momentum": [0.5, 0.9]}, out="out")
+    assert dsgd.load_runs("out").values_of("momentum") == [0.5, 0.9]
+
+
+def test_a_tuning_of_one_run_counts_its_trials_on_stderr(scored, capsys):
+    dsgd.tune(methods()["plain"], lr=GRID["lr"], seed=[0, 1], widen=0)
+    assert "Trials: 3. Each score is the mean over seed=0,1." in capsys.readouterr().err
 
 
 @pytest.mark.slow

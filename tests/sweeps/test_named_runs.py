@@ -52,5 +52,5 @@ def test_a_frame_of_nodes_keeps_the_names():
 
 @pytest.mark.parametrize("function", [dsgd.sweep, dsgd.tune])
 def test_a_name_needs_a_run(function):
-    with pytest.raises(ValueError, match=r"^runs: got a dict for ours; expected a dsgd\.Run"):
+    with pytest.raises(TypeError, match="got a dict for ours in place of a Run"):
         function(dsgd.named(ours={"n": 4}), lr=[0.1, 0.2], out="out")

@@ -219,6 +219,7 @@ class Resume:
             words += [] if "--out" in words else ["--out", str(self.folder)]
         words = _overridden(words, self.overrides)
         fields = {"fixed": request.fixed, "command": shlex.join(words) or request.command, "named": request.named}
+        fields["tuned"] = request.tuned
         is_round = self.kind != "sweep" or is_tuning_run(first.path, first.entry.config)
         job = SweepJob(runs, keys, {}, prefixes, fields, is_round=is_round)
         return job, self._execution(request.options, words, request)

@@ -31,5 +31,8 @@ class ResultsByName(Mapping[Any, History]):
             raise AttributeError(name)
         return getattr(self._results, name)
 
+    def __dir__(self) -> list[str]:
+        return dir(self._results)
+
     def __repr__(self) -> str:
         return repr(self._results)

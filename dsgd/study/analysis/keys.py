@@ -185,6 +185,12 @@ def labels_of(key: Key) -> dict[str, Any]:
     return {name: one if is_plain(one) and not has_labels else shown.get(name, one) for name, one in key.settings}
 
 
+def tuned_values(key: Key) -> dict[str, Any]:
+    """Return the values that tables show because they follow from a key, other than a loaded run's recorded ones."""
+    following, recorded = dict(key.following), dict(key.paths)
+    return {name: value for name, value in key.shown if name in following and name not in recorded}
+
+
 def selectors(key: Key) -> tuple[tuple[str, Any], ...]:
     """Return each setting and value that selects a run. A setting may have several values, the key's own one last."""
     if key._alias is None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
+from dsgd.quantities import number_in
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
@@ -20,7 +21,7 @@ from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
 from dsgd.study.analysis.keys import FULL_PATHS, hashable, released
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
-from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys
+from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys, with_tuned_values
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
 from dsgd.study.run_store import (
     RESULTS,
@@ -258,7 +259,7 @@ def results_of(
 ) -> Results:
     """Return the histories of the records, named as the `runs` are. Equal settings are told apart by `folder`."""
     configs = [record.config for record in comparable_records(records)]
-    differing = of_the_run(differences(configs)[0])
+    differing = _with_default_parameters(of_the_run(differences(configs)[0]), configs)
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
     taken = ["epsilon"] * any(map(is_private, configs))
     # Programs select runs by single parts, as in flip="flip". A reader wants one column for the list.
@@ -281,12 +282,32 @@ def results_of(
         .joining(_joined(named, differing, i)): records[i]
         for i, (key, shown) in enumerate(zip(*(_keys(records, one, taken) for one in (differing, named)), strict=True))
     }
-    found = dict(zip(named_keys([*found], runs), found.values(), strict=True))
+    found = dict(zip(with_tuned_values(named_keys([*found], runs), runs), found.values(), strict=True))
     return Results(
         {key: record.rows for key, record in found.items()},
         {key: (record.path, None) for key, record in found.items()},
         selections={record.path: recorded_selection(record) for record in records},
     )
+
+
+def _with_default_parameters(
+    differing: Mapping[str, Sequence[Any]], configs: Sequence[Mapping[str, Any]]
+) -> dict[str, Sequence[Any]]:
+    """Give the differing numeric parameters their values also where an algorithm is stored as its bare name."""
+    completed = dict(differing)
+    names = [config.get("algorithm") for config in configs]
+    for path in differing:
+        if not path.startswith("algorithm.") or path == "algorithm.name":
+            continue
+        from dsgd.algorithms import ALL_ALGORITHMS  # most tables need no registry
+
+        values = [*differing[path]]
+        for index, name in enumerate(names):
+            if isinstance(name, str) and values[index] is None:
+                default = getattr(ALL_ALGORITHMS.get(name), path.removeprefix("algorithm."), None)
+                values[index] = default if number_in(default) is not None else None
+        completed[path] = values
+    return completed
 
 
 def _with_networks_in_full(

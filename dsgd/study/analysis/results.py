@@ -41,7 +41,7 @@ from dsgd.statistics import FEW_SEEDS
 from dsgd.study.analysis.arms import Names, listed, no_run_with, resolved, selection, texts_of
 from dsgd.study.analysis.histories import History, cell
 from dsgd.study.analysis.keys import Key as Key
-from dsgd.study.analysis.keys import columns_of, current_key, released, selectors, setting_name, settings_of
+from dsgd.study.analysis.keys import columns_of, current_key, released, selectors, settings_of
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
@@ -701,9 +701,7 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.tabulation import Layout, table
 
-        # Loaded runs show `algorithm.beta` as `beta`.
-        texts = {setting_name(self, text): label for text, label in (labels or {}).items() if "." in str(text)}
-        texts |= labels or {}
+        texts = labels or {}
         if math:
             texts = with_math(texts)
         layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, texts, target, flag)

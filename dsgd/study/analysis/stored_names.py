@@ -97,6 +97,25 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
     return _with_aliases(named, keys, swept)
 
 
+def with_tuned_values(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
+    """Show the values that a tuning has chosen as its sweep did, in place of the same settings' recorded columns.
+
+    Runs of other calls have no such values, so then all keep their recorded settings.
+    """
+    tuned = [run.request.tuned.get(run.entry.label) for run in runs]
+    if not runs or not all(tuned) or len({tuple(values or ()) for values in tuned}) > 1:
+        return [*keys]
+    shown_keys = []
+    for key, values in zip(keys, tuned, strict=True):
+        own = {name: hashable(value) for name, value in (values or {}).items()}
+        recorded = {name for name, path in key.paths if path in own}
+        if recorded & {name for name, _ in key.shown} - dict(key.following).keys():  # it tells runs apart
+            return [*keys]
+        shown = {name: value for name, value in key.shown if name not in recorded}
+        shown_keys.append(key.shown_as(Key(**shown | own)).followed_by(dict(key.following) | own))
+    return shown_keys
+
+
 def _position(run: StoredRun) -> list[tuple[str, int]]:
     """Return the position of a run in `dsgd.named(...)` as a keyword that selects it, as in dsgd 0.6."""
     if RUN not in run.request.named:

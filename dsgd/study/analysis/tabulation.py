@@ -40,6 +40,7 @@ from dsgd.study.analysis.costs import (
     reached_entries,
     with_targets,
 )
+from dsgd.study.analysis.keys import tuned_values
 from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
 from dsgd.targets import SECONDS
 
@@ -359,7 +360,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
     rows, columns = listed(layout.rows), listed(layout.columns)
     over = [name for name in dict.fromkeys((SEED, *listed(layout.over))) if name not in (*rows, *columns)]
     own = {name for key in results for name, _ in key.shown}
-    tuned = {name for key in results if not key.paths for name, _ in key.shown if name not in dict(key.settings)}
+    tuned = {name for key in results for name in tuned_values(key)}
     if layout.is_list:
         rows = [name for name in arms.names if name not in (*over, *arms.following)]
     rows += arms.splitting([*rows, *columns], over)
@@ -373,19 +374,13 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
         return layout.is_list or (len(values) > 1 and (name in ("n", *tuned) or name not in arms.following))
 
     fitting = [name for name in left if arms.decide([*rows, *columns], name)]
-    if layout.show is None:
-        shown = [*filter(is_telling, fitting)]
-    else:
-        shown = listed(layout.show)
-        # Loaded runs know parameters that only some methods have, but do not list them.
-        unlisted = [name for name in shown if name in arms.following and name not in arms.names]
-        fitting += [name for name in unlisted if name not in (*rows, *columns) and arms.decide([*rows, *columns], name)]
+    shown = [*filter(is_telling, fitting)] if layout.show is None else listed(layout.show)
     for name in shown:
         if name not in (*fitting, *rows, *columns):
             raise bad_value("show", name, f"a setting with one value in each cell: {', '.join(fitting) or 'none has'}")
     shown = [name for name in shown if name in fitting]
     if layout.is_list:
-        rows, shown = [name for name in dict.fromkeys((*arms.names, *shown)) if name in (*rows, *shown)], []
+        rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
     cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
     as_list = arms.as_listed(rows) if layout.flag else [*arms.groups(rows)]  # programs rely on the order of rows
     return _Grid(arms, rows, columns, shown, over, as_list if layout.is_list else arms.ordered(rows), cells)
@@ -528,10 +523,10 @@ def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Ke
 
 def _failure_notes(run_symptoms: Sequence[Sequence[Symptom]], unsupported: Mapping[Key, str] | None) -> list[str]:
     """Explain the daggers, and name the settings that are not supported."""
-    notes = []
-    for sentence in count_symptoms(run_symptoms):
-        mark = "‡" if sentence.startswith(UNJUDGED.name) else "†"
-        notes.append(f"{mark}: {sentence}.")
+    failures = ([one for one in symptoms if one != UNJUDGED] for symptoms in run_symptoms)
+    unjudged = ([one for one in symptoms if one == UNJUDGED] for symptoms in run_symptoms)
+    notes = [f"†: {sentence}." for sentence in count_symptoms(failures)]
+    notes += [f"‡: {sentence}." for sentence in count_symptoms(unjudged)]
     if unsupported:
         names = dict.fromkeys(str(key.without([SEED])) for key in unsupported)
         notes.append(f"Not supported: {'; '.join(names)}.")

@@ -65,6 +65,12 @@ class Criterion:
             max((one for one in means if one not in failed), key=means.__getitem__, default=None), means, failed
         )
 
+    def is_missing(self, runs: Results) -> bool:
+        """Return True if the score is a column, and some runs have ended without diverging but none has it."""
+        ended = [rows[-1] for rows in runs.values() if "diverged" not in rows[-1]]
+        is_column = not (self.function or self.target)
+        return is_column and bool(ended) and not any(self.name in row for row in ended)
+
     def missed(self, runs: Results) -> int:
         """Return the number of runs that have not reached the target; 0 without one."""
         return sum(not self.target.arrival(rows).reached for rows in runs.values()) if self.target else 0

@@ -26,7 +26,7 @@ from dsgd.storage.run_folder import SUMMARY, TRAFFIC, jsonable, unit_of
 from dsgd.storage.run_index import Entry, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
-from dsgd.study.analysis.keys import Key, labels_of
+from dsgd.study.analysis.keys import Key, labels_of, tuned_values
 from dsgd.study.analysis.names import names_in
 from dsgd.study.run_store import LENGTHS, settings_text
 from dsgd.study.sweeps.catalog import related_requests
@@ -107,8 +107,14 @@ def place(
         files={str(file): file_digest(file) for file in inputs},
         plugins=[plugin.record() for plugin in plugins.carried()],
         named=request.get("named") or names_in((keys or {}).values()),
+        tuned=request.get("tuned") or _tuned_values(runs, keys or {}),
     )
     return Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
+
+
+def _tuned_values(runs: Mapping[str, Run], keys: Mapping[str, object]) -> dict[str, Any]:
+    values = {label: tuned_values(key) for label in runs if isinstance(key := keys.get(label), Key)}
+    return {label: jsonable(own) for label, own in values.items() if own}
 
 
 def digest_of(run: Run) -> str:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.recording.checkpointing import Keeping
+from dsgd.recording.display.console import say
 from dsgd.recording.train_run import named_backend
 from dsgd.study.analysis.keys import RUN
 from dsgd.study.analysis.names import Named, taking_names
@@ -29,6 +30,7 @@ from dsgd.study.sweeps.tuning_job import (
     is_seed,
     pooled_settings,
     searched_settings,
+    trials_note,
 )
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import completes_settings
@@ -169,6 +171,8 @@ def tune(
         warnings.warn(sentence, stacklevel=3)
 
     best_lines = searched.best_lines(choices)
+    # Programs rely on the tables and the printed form of a tuning that dsgd 0.6 could do.
+    is_released = len(searched.names) == 1 and len(best_lines) == len(arms) and not isinstance(build, MethodsGrid)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
     runs = {}
     for key, one in each.items():
@@ -176,12 +180,17 @@ def tune(
         if line := best_lines.get(Key(**{name: one[name] for name in by})):
             one |= searched.best_values(line, choices[line])
         # Tables show the tuned values. Keys that differed in them would not pair the arms' runs by seed.
-        further = {name: one[name] for name in searched.names[1:]}
-        runs[key.shown_as(Key(**one)).followed_by(further)] = build(**one)
+        following = {} if is_released else {name: one[name] for name in searched.names}
+        runs[key.shown_as(Key(**one)).followed_by(following)] = build(**one)
     by_arm = {arm: choices[line] for arm, line in best_lines.items()}
     tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, searched.names[0])
     tuned._out = str(out or tuned._out)
-    tuned._tried = Tried(searched, choices, searched.trials(grids, choices), pooled_settings(others))
+    trials = searched.trials(grids, choices)
+    note = trials_note(trials, pooled_settings(others))
+    if is_released and not _pooled(others):
+        say(note)
+        note = ""
+    tuned._tried = Tried(searched, choices, [*trials], note)
     return tuned
 
 
@@ -200,7 +209,7 @@ def _with_defaults(make: Callable[..., Run], defaults: Mapping[str, float], /, *
 def _settings_grid(first: Any, settings: Mapping[str, Any], searched: Sequence[str]) -> SettingsGrid | MethodsGrid:
     """Return the grid of a tuning's settings. It always sweeps the seed, so that other seeds can replace that."""
     if isinstance(first, Named):
-        first = runs_by_name(first)
+        first = runs_by_name("tune", first)
     base, settings = split_arguments("tune", first, settings)
     for name in ("lr", *searched):
         if isinstance(settings.get(name), Iterator | tuple | set):
@@ -229,10 +238,13 @@ def _grids(
     """Return the lines of all arms with their values. Raise ValueError for a searched setting that no arm has."""
     unset = {name: values[0] if name in RATES else None for name, values in tried.items()}
     pooled: list[dict[str, Any]] = [*grid(dict, **others).values()]
+    probes = [unset | rest for rest in pooled]
+    if not isinstance(make, SettingsGrid | MethodsGrid):  # a function may use one setting only with some of another
+        probes = [*grid(dict, **tried, **others).values()]
     own: dict[Key, dict[str, Sequence[float]]] = {arm: {} for arm in arms}
     for name, values in tried.items():
         for arm in arms:
-            makers = (partial(make, **dict(arm.settings), **rest, **unset) for rest in pooled)
+            makers = (partial(make, **dict(arm.settings), **probe) for probe in probes)
             if name in RATES or any(has_setting(maker, name, values) for maker in makers):
                 own[arm][name] = values
         if not any(name in own[arm] for arm in arms):
@@ -241,9 +253,14 @@ def _grids(
     return {line: values for arm in arms for line, values in search.lines(arm, own[arm]).items()}
 
 
+def _pooled(others: Mapping[str, Sequence[Any]]) -> list[str]:
+    """Return the settings other than seeds over whose values a score is the mean."""
+    return [name for name, values in others.items() if len(values) > 1 and not is_seed(name)]
+
+
 def _warn_of_pooling(others: Mapping[str, Sequence[Any]]) -> None:
     """Warn if a function's runs get one value although they differ in more than seeds, and nobody has asked for it."""
-    if pooled := [name for name, values in others.items() if len(values) > 1 and not is_seed(name)]:
+    if pooled := _pooled(others):
         got = f"got none, so all values of {' and '.join(pooled)} get one setting, the best on average"
         warnings.warn(f"by: {got}; give by={pooled} to tune each separately, or by=[] to pool them", stacklevel=4)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -16,7 +16,7 @@ from dsgd.study.analysis.keys import Key, labels_of
 from dsgd.study.analysis.names import with_names
 from dsgd.study.sweeps.search import Search
 from dsgd.study.sweeps.tuning import RATES, Choice
-from dsgd.study.sweeps.tuning_job import format_scores, format_values, score_texts, trials_note
+from dsgd.study.sweeps.tuning_job import format_scores, format_values, score_texts
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -25,19 +25,18 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Tried:
-    """All trials of a tuning: the choice of each line, each arm's number of trials, and the pooled settings."""
+    """All trials of a tuning: the choice of each line, all arms, and a note to print below the scores."""
 
     search: Search
     choices: Mapping[Key, Choice]
-    trials: Mapping[Key, int]
-    pooled: str = ""
+    arms: Sequence[Key]
+    note: str = ""
 
 
 class Tuned(Mapping[Key, Run]):
     """The result of `dsgd.tune`: a mapping from keys to the runs with the best values.
 
-    Pass it to `dsgd.sweep` or `dsgd.equivalence`. Printing it shows the score of every trial, each arm's number of
-    trials, and the settings over which a score is the mean.
+    Pass it to `dsgd.sweep` or `dsgd.equivalence`. Printing it shows the score of every trial.
 
     Attributes:
         column: The name of the score. A `test_*` column was evaluated on the validation set.
@@ -79,8 +78,7 @@ class Tuned(Mapping[Key, Run]):
     @cached_property
     def _tried(self) -> Tried:
         """Return the trials that the constructor's arguments show. `dsgd.tune` replaces them."""
-        search = Search([self._setting])
-        return Tried(search, self.choices, search.trials(self.choices, self.choices))
+        return Tried(Search([self._setting]), self.choices, [*self.choices])
 
     def best(self, **arm: Any) -> dict[str, float]:
         """Return one arm's best value of each searched setting that it has.
@@ -92,9 +90,9 @@ class Tuned(Mapping[Key, Run]):
             InputError: The settings match no arm, or several.
         """
         tried = self._tried
-        found = [key for key in with_names(tried.trials) if key.fits(arm)]
+        found = [key for key in with_names(dict.fromkeys(tried.arms)) if key.fits(arm)]
         if len(found) != 1:
-            arms = "; ".join(map(str, tried.trials))
+            arms = "; ".join(map(str, tried.arms))
             raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
         line = tried.search.best_lines(tried.choices).get(found[0])
         return {} if line is None else tried.search.best_values(line, tried.choices[line])
@@ -130,7 +128,7 @@ class Tuned(Mapping[Key, Run]):
         return import_pandas().DataFrame(rows)
 
     def _repr_html_(self) -> str:
-        if len(self._tried.search.names) > 1 or len(self.choices) < len(self._tried.trials):
+        if len(self._tried.search.names) > 1 or len(self.choices) < len(self._tried.arms):
             return element("pre", repr(self))
         values = sorted({value for choice in self.choices.values() for value in choice.means})
         rows = []
@@ -143,7 +141,7 @@ class Tuned(Mapping[Key, Run]):
         seed = 1 + max(run.seed for run in self.values())
         calls = [f"dsgd.sweep(tuned, seed=range({seed}, {seed + 3}), out={self._out!r})", "tuned.to_dataframe()"]
         title = f"{self.column.replace('test_', 'validation_', 1)} by {self._setting}"
-        return plain_table(heads, rows, [trials_note(self._tried.trials, self._tried.pooled)])._html(title, calls)
+        return plain_table(heads, rows, [self._tried.note])._html(title, calls)
 
     def __repr__(self) -> str:
         tried = self._tried
@@ -151,9 +149,9 @@ class Tuned(Mapping[Key, Run]):
         examples = " on held-out examples" if is_held_out else ""
         settings = ["learning rate" if name in RATES else name for name in tried.search.names]
         text = [f"{self.column}{examples}, by {' and '.join(settings)}"]
-        for arm in tried.trials:
+        for arm in tried.arms:
             text += self._arm_in_print(arm)
-        return "\n".join([*text, trials_note(tried.trials, tried.pooled)])
+        return "\n".join([*text, tried.note]).rstrip()
 
     def _arm_in_print(self, arm: Key) -> list[str]:
         """Return an arm's best values with its scores, which stand below them if it has several lines."""

@@ -152,7 +152,11 @@ class TuningJob:
     def _choice(self, line: Key, found: Results, criterion: Criterion, room: int) -> Choice:
         """Choose among the runs of a line; `room` values may still be added."""
         setting = self.search.setting_of(line)
-        choice = criterion.choice(found.select(**dict(line.settings)), room, setting)
+        runs = found.select(**dict(line.settings))
+        if criterion.is_missing(runs):
+            got = f"got {criterion.name}, which {self.search.arm_of(line)} does not measure"
+            raise KnobError("maximize" if self.maximize else "minimize", f"{got}; expected a score of all methods")
+        choice = criterion.choice(runs, room, setting)
         if room and setting not in RATES:
             return replace(choice, wanted=self._next_value(line, choice))
         return choice

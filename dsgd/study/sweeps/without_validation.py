@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from dsgd.errors import KnobError
-from dsgd.metrics import ClassAccuracy, Drift, Merging, Perplexity, Uncertainty
+from dsgd.metrics import ClassAccuracy, Drift, Perplexity, Uncertainty
 from dsgd.quantities import is_test_column
 from dsgd.study.analysis.results import Results
 from dsgd.study.sweeps.criteria import Compared
 
 # They read nothing but test examples, and their columns do not say so. Such a tuning leaves them out.
-TEST_METRICS = (ClassAccuracy, Drift, Merging, Perplexity, Uncertainty)
+TEST_METRICS = (ClassAccuracy, Drift, Perplexity, Uncertainty)
 WANTED = "a score that does not use the test set, such as minimize train_loss, or examples to hold out"
 
 

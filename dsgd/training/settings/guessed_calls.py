@@ -179,8 +179,10 @@ def _corrected(
     is_mapping = isinstance(first, Mapping) and not whole_run
     if len(values) > 1 or not (first is None or whole_run or is_file or is_mapping):
         return "", [BY_KEYWORD]
-    if whole_run == "runs" and not usage.startswith("dsgd.sweep("):
-        return "", ["Pass one Run, and each setting by its keyword. Only dsgd.sweep takes several runs."]
+    has_names = isinstance(first, Mapping) or hasattr(first, "names")
+    takes_runs = usage.startswith("dsgd.sweep(") or (usage.startswith("dsgd.tune(") and has_names)
+    if whole_run == "runs" and not takes_runs:
+        return "", ["Pass one Run, and each setting by its keyword. dsgd.sweep and dsgd.tune also take named runs."]
     if is_file:
         whole_run = f"dsgd.load_config({str(first)!r})"
     if is_mapping:

@@ -142,6 +142,7 @@ def test_a_function_without_by_names_and_warns_of_what_it_pools(scored):
     [
         ({"search": ["lr", "algorithm.bta"], "algorithm.bta": [1, 2]}, r"algorithm\.bta: unknown key"),
         ({"search": ["lr", "algorithm.beta"]}, r"search: got algorithm\.beta"),
+        ({"search": ["lr", "optimizer.momentum"], "optimizer.momentum": [0, 1.5]}, r"optimizer\.momentum: got 1\.5"),
         ({"search": []}, r"search: got \[\]"),
         ({"validation": 0}, "validation: got 0 with the default score"),
         ({"validation": 0, "minimize": "test_loss"}, "validation: got 0 with the score 'test_loss'"),
@@ -233,6 +234,31 @@ def test_loaded_tables_show_the_tuned_values_as_the_sweep_did(scored, form, dsgd
         "lr",
         "B",
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", [dict, dsgd.named])
+@pytest.mark.parametrize("merged", [True, False])
+def test_the_values_of_separate_tunings_survive_reloading(scored, form, merged):
+    tunings = []
+    for name, setting in (("ours", "algorithm.beta"), ("plain", "optimizer.momentum"), ("qg", "algorithm.momentum")):
+        grid = {"lr": GRID["lr"], setting: [0.6, 0.9]}
+        tunings.append(dsgd.tune(form({name: methods()[name]}), search=[*grid], **grid, widen=0))
+    for runs in [{key: run for tuned in tunings for key, run in tuned.items()}] if merged else tunings:
+        dsgd.sweep(runs, seed=[1, 2], out="out")
+    table = dsgd.load_runs("out").tabulate(rows="run")
+    assert table.columns[-5:-1] == ["lr", "algorithm.beta", "optimizer.momentum", "algorithm.momentum"]
+    assert [row[-4:-1] for row in table.rows] == [["0.6", "", ""], ["", "0.6", ""], ["", "", "0.9"]]
+
+    # Another value of a tuned setting is another row.
+    dsgd.sweep(form({"ours": methods()["ours"]}), lr=0.2, seed=[1, 2], out="out")
+    loaded = dsgd.load_runs("out").tabulate()
+    assert [row[loaded.columns.index("runs")] for row in loaded.rows] == [2] * 4
+
+
+def test_a_method_that_refuses_a_setting_is_tuned_on_the_others(scored):
+    grid = {"lr": GRID["lr"], "optimizer.momentum": [0, 0.9]}
+    assert "6 for run=plain; 3 for run=qg." in repr(dsgd.tune(methods(), search=[*grid], **grid, widen=0))
 
 
 @pytest.mark.slow

@@ -59,7 +59,7 @@ def conduct(
     as_json: bool,
 ) -> None:
     """Train the missing tuning runs, and print the best values."""
-    points, skipped = points_of(settings, options["skip_unsupported"], _own_choices(settings, _search_names(options)))
+    points, skipped = points_of(settings, options["skip_unsupported"], _own_choices(settings, options))
     job = job_of(settings, points, skipped, options)
     folder = out or default_folder(settings, f"tuned-{points[0].config.name}")
     if job.validation is None:
@@ -86,29 +86,28 @@ def _search_names(options: dict[str, Any]) -> list[str]:
     return [name.strip() for name in options["search"].split(",")] if options["search"] else []
 
 
-def _own_choices(settings: TypedSettings, searched: Sequence[str]) -> list[dict[str, str]]:
+def _own_choices(settings: TypedSettings, options: dict[str, Any]) -> list[dict[str, str]]:
     """Return the sweep's combinations, each without the searched settings that its components lack.
 
     A setting that all of them lack stays, so that its error names the known ones.
     """
-    choices = [*settings.sweep.choices()]
+    choices, searched = [*settings.sweep.choices()], _search_names(options)
+    if options["skip_unsupported"] and len(searched) == 1:  # scripts rely on those combinations being skipped
+        return choices
     for name in [name for name in searched if name in settings.sweep.swept and name not in RATES]:
-        own = [without(choice, name) if _lacks(settings, choice, name, searched) else choice for choice in choices]
+        own = [choice if _has(settings, choice, name, searched) else without(choice, name) for choice in choices]
         if any(name in choice for choice in own):
             choices = [*{label_of(choice): choice for choice in own}.values()]
     return choices
 
 
-def _lacks(settings: TypedSettings, choice: dict[str, str], name: str, searched: Sequence[str]) -> bool:
-    """Return True if a combination lacks a searched setting. Its other errors are reported with all points."""
+def _has(settings: TypedSettings, choice: dict[str, str], name: str, searched: Sequence[str]) -> bool:
     unset = dict.fromkeys(other for other in searched if other not in RATES)
 
-    def make(**own: str) -> Run:
+    def make(**own: str | None) -> Run:
         return settings.config(choice | unset | own).run
 
-    with suppress(ConfigError):
-        return not has_setting(make, name, settings.sweep.swept[name])
-    return False
+    return has_setting(make, name, settings.sweep.swept[name])
 
 
 def job_of(

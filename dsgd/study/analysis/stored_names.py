@@ -17,7 +17,16 @@ from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_index import Entry
 from dsgd.study.analysis.arms import RATES, SEED
-from dsgd.study.analysis.keys import RUN, Key, count_groups, group_alike, hashable, setting_name, settings_of
+from dsgd.study.analysis.keys import (
+    FULL_PATHS,
+    RUN,
+    Key,
+    count_groups,
+    group_alike,
+    hashable,
+    setting_name,
+    settings_of,
+)
 from dsgd.study.run_store import EQUIVALENCE, StoredRun
 
 Columns = dict[str, list[Any]]  # settings with a value for each run
@@ -98,22 +107,30 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
 
 
 def with_tuned_values(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
-    """Show the values that a tuning has chosen as its sweep did, in place of the same settings' recorded columns.
-
-    Runs of other calls have no such values, so then all keep their recorded settings.
-    """
-    tuned = [run.request.tuned.get(run.entry.label) for run in runs]
-    if not runs or not all(tuned) or len({tuple(values or ()) for values in tuned}) > 1:
+    """Show the values that tunings have chosen as their sweeps did, in place of these settings' recorded columns."""
+    tuned = [run.request.tuned.get(run.entry.label, {}) for run in runs]
+    if not any(tuned):
         return [*keys]
-    shown_keys = []
-    for key, values in zip(keys, tuned, strict=True):
-        own = {name: hashable(value) for name, value in (values or {}).items()}
-        recorded = {name for name, path in key.paths if path in own}
-        if recorded & {name for name, _ in key.shown} - dict(key.following).keys():  # it tells runs apart
-            return [*keys]
-        shown = {name: value for name, value in key.shown if name not in recorded}
-        shown_keys.append(key.shown_as(Key(**shown | own)).followed_by(dict(key.following) | own))
-    return shown_keys
+    shown, following = _columns([dict(key.shown) for key in keys]), _columns([dict(key.following) for key in keys])
+    paths, values, replaced = dict(keys[0].paths), Columns(), Columns()
+    for name in dict.fromkeys(chain.from_iterable(tuned)):
+        setting = next((own for own, path in paths.items() if path == FULL_PATHS.get(name, name)), name)
+        values[name] = []
+        for key, own in zip(keys, tuned, strict=True):
+            is_recorded = name in RATES or not own  # a run of a plain sweep has only what it has recorded
+            values[name].append(settings_of(key).get(setting) if is_recorded else hashable(own.get(name)))
+        if setting in shown:
+            replaced[setting] = shown.pop(setting)
+
+    arms = [column for name, column in shown.items() if name != SEED and name not in following]
+    for name, column in values.items():
+        following.pop(name, None)
+        if _decide(arms, column):
+            following[name] = column
+    # A recorded column stays if a mean would mix unlike runs without it.
+    kept = {name: column for name, column in replaced.items() if not _decide([*arms, *values.values()], column)}
+    shown |= values | kept
+    return [key.shown_as(Key(**_row(shown, i))).followed_by(_row(following, i)) for i, key in enumerate(keys)]
 
 
 def _position(run: StoredRun) -> list[tuple[str, int]]:

@@ -248,6 +248,8 @@ def _with_daggers(
     found = {place: {*chain(*(run_symptoms[run] for run in runs))} for place, runs in grid.cells.items()}
 
     def with_marks(place: Place, entry: Entry) -> Entry:
+        if entry == NOTHING:  # such as a column that only another method logs
+            return entry
         return replace(entry, flagged=bool(found[place] - {UNJUDGED}), unjudged=UNJUDGED in found[place])
 
     # Failed training does not call the bytes or the seconds of a run into question, unless the table has nothing else.
@@ -371,7 +373,7 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
         if name in RATES:
             return name in own or bool(values - {DEFAULT_LR, None})
         # The parameters of a part belong to its name; a list of all settings has them too.
-        return layout.is_list or (len(values) > 1 and (name in ("n", *tuned) or name not in arms.following))
+        return layout.is_list or name in tuned or (len(values) > 1 and (name == "n" or name not in arms.following))
 
     fitting = [name for name in left if arms.decide([*rows, *columns], name)]
     shown = [*filter(is_telling, fitting)] if layout.show is None else listed(layout.show)

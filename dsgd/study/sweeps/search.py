@@ -8,11 +8,11 @@ An arm has a line for each combination of these values, and takes the best choic
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import product
 from typing import Any
 
-from dsgd.errors import ConfigError, UnknownKey
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.names import with_names
 from dsgd.study.sweeps.placement import digest_of
@@ -100,18 +100,15 @@ class Search:
                     yield f"{name}: the value {value:g} is at an end of those tried{named}; add values if it has more"
 
 
-def _is_unknown(name: str, error: ConfigError) -> bool:
-    """Return True if an error reports a setting as unknown, or the component to which it belongs."""
-    unknown = [problem.key for problem in error.problems if isinstance(problem, UnknownKey)]
-    return any(f"{name}.".startswith(f"{key}.") for key in unknown)
-
-
 def has_setting(make: Callable[..., Run], name: str, values: Sequence[Any]) -> bool:
-    """Return False if the runs of `make` have no setting of this name, or are the same for all its values."""
+    """Return False if each value is refused, or gives the run that `make` returns for None, which leaves it out."""
     try:
-        first, *others = (make(**{name: value}) for value in values)
-    except ConfigError as error:
-        if _is_unknown(name, error):
-            return False
-        raise
-    return any(repr(run) != repr(first) or digest_of(run) != digest_of(first) for run in others)
+        plain = make(**{name: None})
+    except ValueError:  # the setting may be what the run needs, and any other fault shows again later
+        return True
+    for value in values:
+        with suppress(ValueError):
+            run = make(**{name: value})
+            if repr(run) != repr(plain) or digest_of(run) != digest_of(plain):
+                return True
+    return False

@@ -248,7 +248,8 @@ def _grids(
             if name in RATES or any(has_setting(maker, name, values) for maker in makers):
                 own[arm][name] = values
         if not any(name in own[arm] for arm in arms):
-            make(**dict(arms[0].settings), **pooled[0], **unset | {name: values[0]})  # its error names the known keys
+            for value in values:  # an error names the known keys, or the allowed values
+                make(**dict(arms[0].settings), **pooled[0], **unset | {name: value})
             raise KnobError(name, SAME_RUN)
     return {line: values for arm in arms for line, values in search.lines(arm, own[arm]).items()}
 

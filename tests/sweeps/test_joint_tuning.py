@@ -27,7 +27,7 @@ WORDS = ("task=digits", "model=linear", "n=4", "steps=2", "--widen", "0", "--out
 
 
 def methods():
-    run = dsgd.Run(**TINY)
+    run = dsgd.Run(**TINY, steps=4)
     algorithms = {"ours": Leaky(), "plain": "dsgd", "qg": "qg_dsgdm"}
     return {name: run.with_settings(algorithm=algorithm) for name, algorithm in algorithms.items()}
 

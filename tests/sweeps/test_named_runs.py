@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 def methods():
-    run = dsgd.Run(**TINY)
+    run = dsgd.Run(**TINY, steps=4)
     return {"ours": run.with_settings(algorithm="gradient_tracking", lr=0.3), "baseline": run}
 
 

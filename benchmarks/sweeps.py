@@ -15,9 +15,9 @@ PAIRS = 5
 RUN = ["task=digits", "n=8", "batch_size=8", "steps=20"]
 RATES, SEEDS = [str(k / 1000) for k in range(1, 201)], f"seed={','.join(map(str, range(10)))}"
 SWEEPS = {
-    "20 stacks of 10 seeds": [f"lr={','.join(RATES[:20])}", SEEDS, "--workers=1"],
+    "20 rates and 10 seeds": [f"lr={','.join(RATES[:20])}", SEEDS, "--workers=1"],
     "the same in 2 processes": [f"lr={','.join(RATES[:20])}", SEEDS, "--workers=2"],
-    "200 single runs with momentum": [f"lr={','.join(RATES)}", "optimizer.momentum=0.9", "--workers=1"],
+    "200 rates with momentum": [f"lr={','.join(RATES)}", "optimizer.momentum=0.9", "--workers=1"],
 }
 
 

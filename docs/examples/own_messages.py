@@ -19,7 +19,7 @@ class Rounded:
     """v + (W - I) Q(v): neighbours get rounded parameters, and the mean of all stays as it is."""
 
     compressor: Compressor = field(default_factory=Int8)
-    row_wise = True
+    row_wise = lr_by_row = True
 
     def init(self, p):
         return {}
@@ -36,7 +36,7 @@ class Rounded:
 class Trimmed:
     """Each number becomes its mean over a replica and its neighbours, without the least and the greatest."""
 
-    row_wise = True
+    row_wise = lr_by_row = True
 
     def init(self, p):
         return {}

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from dsgd.algorithms.algorithm import Algorithm, Step, advance_of, initial_memory, losses_at
-from dsgd.ensemble.params import Params, Scaled
+from dsgd.ensemble.params import Params, Scaled, as_rows
 from dsgd.ensemble.state import Memory, State
 from dsgd.gossip.shared_part import SharedPart, shared_part
 
@@ -83,7 +83,8 @@ class _WholeModel:
             state, _ = self.update(state, self.shared * 0.0)
         local = self.part.rest_of(self.params.matrix)
         if self.change:
-            local.add_(self.change[0], alpha=self.change[1])
+            change = Scaled(as_rows(self.change[0]), self.change[1]).with_one_factor()
+            local.add_(change.params.matrix, alpha=change.factor)
         return state.at(self.part.joined(state.params, local))
 
     def _whole(self, shared: Params) -> Params:

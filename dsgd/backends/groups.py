@@ -11,6 +11,7 @@ import os
 import pickle
 import time
 import uuid
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -24,9 +25,10 @@ from dsgd.backends.supervisor import BackendError
 from dsgd.backends.transfer import ShardTraits, state_template
 from dsgd.declarations import declared
 from dsgd.ensemble.gauges import NotStackable
+from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.state import World, named_tensors, with_tensors
 from dsgd.ensemble.timesheet import Spending
-from dsgd.errors import WORKER_TRACEBACK
+from dsgd.errors import WORKER_TRACEBACK, GpuError, OtherModel
 from dsgd.introspection.user_frames import PLACE, TRACE, describe_error, keep_trace, mark_step, place_of
 from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
@@ -35,6 +37,7 @@ from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
+from dsgd.training.engine.stacking import values_of
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -84,8 +87,19 @@ def train_group(backend: Any, group: Group, environment: Environment = None) -> 
             is_stacked = False
             continue  # the pass begins again, as after a lost worker
         except Exception as error:
+            if _may_be_of_some(error, runs):
+                got = f"this error among {len(runs)} runs that train together, so they now train one by one"
+                warnings.warn(f"got {got}: {describe_error(error)}", stacklevel=1)
+                is_stacked = False
+                continue
             outcomes = [error] * len(runs)
         group.end(outcomes)
+
+
+def _may_be_of_some(error: Exception, runs: Sequence[Run]) -> bool:
+    """True if the runs at one learning rate or noise level may have caused it, as with a loss that refuses NaN."""
+    is_of_machine = is_fatal(error) or isinstance(error, GpuError | OSError | OtherModel)
+    return not is_of_machine and len({values_of(run) for run in runs}) > 1
 
 
 def _train_in_turn(backend: Any, group: Group, start: Start) -> None:
@@ -190,10 +204,11 @@ class RemoteGroup:
     def __init__(self, runs: Sequence[Run], send: Callable[[bytes], bytes]) -> None:
         self.runs, self._send = runs, send
         self._calls: list[tuple[int, str, Sequence[Any], Mapping[str, Any]]] = []
+        self._latest_steps: dict[int, int] = {}  # by run, the place of its last call if that is a step
         self._reported, self._stopping = time.monotonic(), False
 
     def begin(self, environment: Environment) -> Start | None:
-        self._calls = []  # those of an abandoned pass
+        self._calls, self._latest_steps = [], {}  # those of an abandoned pass
         if (reply := self._ask("begin", environment)) is None:
             return None
         asks, worlds, keepers, large = reply
@@ -225,11 +240,15 @@ class RemoteGroup:
 
     def call(self, index: int, method: str, /, *arguments: Any, **details: Any) -> bool:
         """Pass on a call for a run's observers or keeper. Steps and rows are collected for a moment."""
-        # The steps of a stack alternate between its runs, and only the latest of each is needed.
-        earlier = len(self._calls) - len(self.runs)
-        if method == "stepped" and earlier >= 0 and self._calls[earlier][:2] == (index, method):
-            del self._calls[earlier]
-        self._calls.append((index, method, arguments, details))
+        # Of a run's steps between two of its other calls, only the latest is needed.
+        place = self._latest_steps.pop(index, None)
+        if method != "stepped" or place is None:
+            place = len(self._calls)
+            self._calls.append((index, method, arguments, details))
+        else:
+            self._calls[place] = index, method, arguments, details
+        if method == "stepped":
+            self._latest_steps[index] = place
         return self._report() if method not in ("stepped", "measured") or self._due() else False
 
     def stopping(self) -> bool:
@@ -247,7 +266,8 @@ class RemoteGroup:
         return time.monotonic() - self._reported >= SECONDS_BETWEEN_REPORTS
 
     def _report(self) -> bool:
-        calls, self._calls = self._calls, []
+        calls = self._calls
+        self._calls, self._latest_steps = [], {}
         saves = bool(calls) and calls[-1][1] in ("keep", "keep_last", "snapshotted")
         with Spending("checkpoints" if saves else "waiting"):
             stop_training, self._stopping = self._ask("report", calls)
@@ -268,6 +288,7 @@ class _RemoteKeeper:
     def __init__(self, group: RemoteGroup, index: int, every: int, traits: KeeperTraits) -> None:
         self.call, self.stopping, self.every = partial(group.call, index), group.stopping, every
         self.interval, self.optional, self.most_last_bytes = traits.interval, traits.optional, traits.most_last_bytes
+        self.among_many = traits.among_many
         self.sent = partial(group.sent, index)
 
     def keep(self, world: World) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import repeat
 from typing import TYPE_CHECKING
 
-from dsgd.backends.devices import check_device, torch_device, using
+from dsgd.backends.devices import check_device, gpus_of, torch_device, using
 from dsgd.backends.tracing import Tracer
 from dsgd.ensemble.gpu_errors import naming_gpu_errors
 from dsgd.ensemble.heap import keep_freed_memory as keep_freed_memory
@@ -18,9 +18,10 @@ from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.introspection.user_frames import ShortTraceback
-from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
+from dsgd.training.engine.batched_runs import BatchedRuns, simulate_batch
 from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, simulate
 from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.engine.stacking import packs
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import Run
 from topologies.arguments import about
@@ -65,13 +66,14 @@ class LocalBackend:
                 try:
                     return simulate(simulation, tracer.observers, world, keeper)
                 except Diverged as error:
+                    explosion = simulation.replicas.growth.explosion(run)
                     del simulation  # the tracer needs its memory
-                    tracer.explain(error, self.device)
+                    tracer.explain(error, self.device, explosion=explosion)
                     raise
 
     def packs(self, runs: Sequence[Run]) -> list[list[int]]:
         """Group the runs that train faster together; each group lists indices into `runs`."""
-        return packs(runs)
+        return packs(runs, on_gpu=bool(gpus_of(self.device)))
 
     def train_pack(
         self,
@@ -93,9 +95,9 @@ class LocalBackend:
                 tracers = [*map(Tracer, runs, observers, worlds or repeat(None), keepers or repeat(None))]
                 outcomes = simulate_batch(batch, [tracer.observers for tracer in tracers], worlds, keepers)
                 seconds = (time.monotonic() - tracers[0].began) / len(runs)
-                for tracer, outcome in zip(tracers, outcomes, strict=True):
+                for place, (tracer, outcome) in enumerate(zip(tracers, outcomes, strict=True)):
                     if isinstance(outcome, Diverged) and (tracer.keeper or not keepers):
-                        tracer.explain(outcome, self.device, seconds)
+                        tracer.explain(outcome, self.device, seconds, explosion=batch.explosions[place])
                 return outcomes
 
     def torch_device(self) -> torch.device:

@@ -26,9 +26,9 @@ from dsgd.backends.session import Session, session_of
 from dsgd.backends.supervisor import BackendError, Terms, supervise
 from dsgd.errors import bad_value, check_least
 from dsgd.platforms import needs_posix
-from dsgd.training.engine.batched_runs import packs
 from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, complete
 from dsgd.training.engine.simulation import World
+from dsgd.training.engine.stacking import packs
 from dsgd.training.memory import fits_gpu, given_memory
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.run import Run
@@ -170,7 +170,9 @@ class RayBackend:
 
     def packs(self, runs: Sequence[Run]) -> list[list[int]]:
         """Group the runs that one task trains together; each group lists indices into `runs`."""
-        return packs(runs) if self.spreads else [[index] for index in range(len(runs))]
+        if not self.spreads:
+            return [[index] for index in range(len(runs))]
+        return packs(runs, on_gpu=self.device == "cuda")
 
     def spread(self, parts: Sequence[Sequence[Run]]) -> Iterator[tuple[int, list[Recorded]]]:
         """Train groups of runs on the cluster; yield each group's index and recordings as it finishes."""

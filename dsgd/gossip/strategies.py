@@ -47,8 +47,21 @@ class Gossip(Protocol):
 
 
 @dataclass(frozen=True)
+class GossipTraits:
+    """The optional attributes of a gossip strategy, with their defaults.
+
+    Args:
+        lr_by_row: Its plan reads no learning rate, so runs that differ in theirs may train together.
+    """
+
+    lr_by_row: bool = False
+
+
+@dataclass(frozen=True)
 class Once:
     """w_i <- sum_j W_ij w_j."""
+
+    lr_by_row = True
 
     def plan(self, at: When) -> Plan:
         return ONCE
@@ -89,6 +102,8 @@ class Partial:
 
     share: float
 
+    lr_by_row = True
+
     def __post_init__(self) -> None:
         if not 0 < self.share <= 1:
             raise bad_value("share", self.share, "a number in (0, 1]")
@@ -105,6 +120,8 @@ class Repeated:
     """
 
     times: int
+
+    lr_by_row = True
 
     def __post_init__(self) -> None:
         check_least(self, times=1)
@@ -126,6 +143,8 @@ class Until:
 
     trace_xi: float
     most: int = 100
+
+    lr_by_row = True
 
     def __post_init__(self) -> None:
         if not 0 < self.trace_xi < float("inf"):
@@ -173,6 +192,13 @@ GOSSIPS: dict[str, type[Gossip]] = {
 def is_planned(gossip: Gossip) -> bool:
     """True if the rounds of no step depend on what is mixed."""
     return all(map(is_planned, gossip.gossips)) if isinstance(gossip, Phases) else not isinstance(gossip, Until)
+
+
+def strategies_in(gossip: Gossip) -> list[Gossip]:
+    """Return the strategies of all phases."""
+    if type(gossip) is not Phases:
+        return [gossip]
+    return [strategy for phase in gossip.gossips for strategy in strategies_in(phase)]
 
 
 def gossiped(

@@ -35,6 +35,7 @@ class Asam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2"
 
     rho: float = 0.5

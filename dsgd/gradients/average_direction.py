@@ -28,6 +28,7 @@ class AverageDirection:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "samples"
 
     rho: float = 0.05

@@ -34,6 +34,7 @@ class Csam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2"
     classifies: ClassVar[bool] = True
 

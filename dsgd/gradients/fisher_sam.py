@@ -28,6 +28,7 @@ class FisherSam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2"
 
     gamma: float = 0.1

@@ -37,6 +37,7 @@ class LookSam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "1 + 1/k"
 
     rho: float = 0.1

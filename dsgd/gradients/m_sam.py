@@ -26,6 +26,7 @@ class MSam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2"
 
     rho: float = 0.05

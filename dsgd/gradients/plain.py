@@ -17,6 +17,7 @@ class Plain:
     """The gradient of the mini-batch loss, as in SGD: g = grad L_B(w)."""
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "1"
 
     def init(self, p: Params) -> Memory:

@@ -30,6 +30,7 @@ class RandomDirection:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "samples"
 
     rho: float = 0.05

@@ -43,6 +43,7 @@ class Rsgs:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2 and 2 forward passes"
     classifies: ClassVar[bool] = True
 

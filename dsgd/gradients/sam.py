@@ -27,6 +27,7 @@ class Sam:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2"
 
     rho: float = 0.05

@@ -42,6 +42,7 @@ class Tram:
     """
 
     row_wise: ClassVar[bool] = True
+    lr_by_row: ClassVar[bool] = True
     cost: ClassVar[str] = "2 and 2 forward passes; fisher 3, or 2"
     classifies: ClassVar[bool] = True
 

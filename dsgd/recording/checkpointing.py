@@ -116,6 +116,10 @@ class FolderKeeper:
         return 60 * self.keeping.checkpoint_minutes
 
     @property
+    def among_many(self) -> bool:
+        return bool(self.in_stack_of)
+
+    @property
     def most_last_bytes(self) -> float:
         return max(MOST_LAST, 1e6 * self.keeping.final_state_mb) if self.in_stack_of and not self.every else math.inf
 

@@ -15,7 +15,7 @@ from typing import Any
 from dsgd.cli import output
 from dsgd.cli.plugins import config_file
 from dsgd.cli.results.next_commands import argument, stored_command
-from dsgd.cli.train.dry_run import tell_cost
+from dsgd.cli.train.dry_run import tell_cost, tell_missing_declarations
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
 from dsgd.config import content_of
@@ -75,6 +75,7 @@ def conduct(
         runs = f"{len(points)} runs tune {' and '.join(job.search.names)}"
         output.say(f"{runs}, before --widen adds any; the first, on all training examples:")
         tell_cost(points[0].config, in_study=True)
+        tell_missing_declarations([point.config for point in points])
         return
     options["validation"] = job.validation
     command = command_words("tune", settings, workers=workers or None, out=folder, **options)

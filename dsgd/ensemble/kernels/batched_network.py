@@ -33,6 +33,7 @@ from dsgd.ensemble.kernels.model_loss import ModelLoss
 from dsgd.ensemble.kernels.module_copies import embeds_tokens, working_copy
 from dsgd.ensemble.kernels.plain import OWNER, Plain
 from dsgd.ensemble.kernels.sequential import InTurn, recalibrated
+from dsgd.ensemble.kernels.shared_inputs import InputGroups, SharedInputs
 from dsgd.ensemble.kernels.simplified_batch_norm import SimBnByHand
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.kernels.vmap import Vmapped
@@ -56,7 +57,9 @@ DETERMINISTIC = ("stacked", "captured", "two_layer", "sim_bn")  # ways for modul
 
 KERNELS: dict[str, Callable[[Network], Kernels]] = {
     "vmapped": Vmapped,
-    "stacked": Stacked,
+    "stacked": lambda network: (
+        SharedInputs(network, network.input_groups) if network.input_groups else Stacked(network)
+    ),
     "captured": lambda network: (
         Captured(Stacked(network), cuda_graph)
         if network.arithmetic.graphs and is_fixed(network.criterion)
@@ -100,7 +103,8 @@ class Network:
     `pass_size` examples pass through the module together in a training step; 0 stands for all. For measurements in
     float64, a network that `widens` overrides the casts of module and loss, and one that `narrows` runs both in
     float32 and converts the results (`Snapshot.for_float64` chooses). `fusion` is the choice for training steps. In a
-    `pooled` network, all rows are equal, and may each get the mean gradient of several.
+    `pooled` network, all rows are equal, and may each get the mean gradient of several. With `input_groups`, its
+    kernels take the inputs once for each group of rows.
     """
 
     module: nn.Module
@@ -127,6 +131,7 @@ class Network:
     narrows: bool = False
     fusion: Fusion = field(default=Fusion())
     pooled: bool = False
+    input_groups: InputGroups | None = field(default=None, repr=False)
 
     @property
     def size(self) -> int:

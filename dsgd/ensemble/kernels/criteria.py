@@ -72,6 +72,12 @@ def squared_error(outputs: Tensor, y: Tensor) -> Tensor:
     return (outputs - targets).square().sum(dim=-1) / 2
 
 
+def mean_squared_error(outputs: Tensor, y: Tensor) -> Tensor:
+    """Return the mean squared error of an example's outputs."""
+    squares = (outputs - y).square()
+    return squares.squeeze(-1) if squares.shape[-1] == 1 else squares.mean(dim=-1)  # a mean of one takes three passes
+
+
 def signs(y: Tensor, like: Tensor) -> Tensor:
     """Convert labels 0 and 1 to -1 and +1, in the dtype of `like`."""
     return (2 * y - 1).to(like.dtype)
@@ -82,7 +88,7 @@ CRITERIA: dict[str, Criterion] = {
     BINARY: binary_cross_entropy,
     "squared_error": squared_error,
     "signed_squared_error": lambda outputs, y: (outputs[..., 0] - signs(y, outputs)).square(),
-    "mean_squared_error": lambda outputs, y: (outputs - y).square().mean(dim=-1),
+    "mean_squared_error": mean_squared_error,
     "output": lambda outputs, y: outputs,
 }
 

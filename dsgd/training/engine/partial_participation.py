@@ -23,7 +23,7 @@ from dsgd.ensemble.params import Params, Scaled
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import Row
 from dsgd.ensemble.row_copies import put_rows, rows_of, with_rows
-from dsgd.ensemble.state import Memory, State, When, as_memory, mapped, storage_of
+from dsgd.ensemble.state import Memory, State, When, as_memory, mapped, storage_of, when_of_rows
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
@@ -207,6 +207,7 @@ class Attendance:
     def __post_init__(self) -> None:
         self.places = np.flatnonzero(self.present) if self.present.any() else np.zeros(1, dtype=np.int64)
         self.run, self.rows = self.host.run, tuple(self.host.rows[place] for place in self.places)
+        self.at = when_of_rows(self.at, self.places)
 
     def objectives(self, step: int) -> Sequence[tuple[list[int], Objective]]:
         return self.host.objectives(step, self.places)
@@ -215,7 +216,7 @@ class Attendance:
         return self.noise_of(replicas, self.places) if self.noise_of else Noise(step, self.rows)
 
     def check(self, loss: Tensor, step: int) -> None:
-        if self.present.any() and not loss.is_cuda and not loss.isfinite().all():
+        if self.present.any() and not loss.is_cuda:
             self.host.check(put_rows(loss.new_zeros(len(self.present)), self.places, loss), step + self.goes_on)
 
     def learner(self) -> Learner:
@@ -318,7 +319,7 @@ class _Welcoming:
             some = State(state.params.like(state.params.matrix[index]), {}, {"optimizer": memory})
             some, change = self.inner.update(some, grads.like(grads.matrix[index]))
             memories.append(some.memory["optimizer"])
-            changes.append(change.params.matrix * change.factor)
+            changes.append(change.matrix)
         if memories[0].keys() != memories[-1].keys():
             knob, value, remedy = self.cause
             got = f"{value} with an optimizer whose state has other entries after its first step than later"

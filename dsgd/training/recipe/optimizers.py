@@ -129,6 +129,8 @@ class OptimizerTraits:
             must each have memory of their own. A subclass with another `init` or `update` does not inherit it.
         update_with: `update` with a fifth argument, a `Replace`, through which it passes its new moments before it uses
             them. `optimizer_state` needs it. A subclass with another `update` does not inherit it.
+        lr_by_row: It also works if `lr` is a tensor (rows,) with one number per replica. Runs that differ in their
+            learning rates may then train together. A subclass of one of dsgd's optimizers does not inherit it.
     """
 
     linear: bool = False
@@ -137,6 +139,7 @@ class OptimizerTraits:
     divisor: Callable[[Memory], Tensor] | None = None
     in_place: bool = False
     update_with: Callable[[Params, Memory, Params, float, Replace], tuple[Scaled, Memory]] | None = None
+    lr_by_row: bool = False
 
 
 @dataclass(frozen=True)
@@ -153,7 +156,7 @@ class Sgd:
     decay: Decay = "all"
 
     linear = True  # in gradients, memory and parameters
-    in_place = True
+    in_place = lr_by_row = True
 
     def __post_init__(self) -> None:
         check_below_one(momentum=self.momentum)
@@ -246,7 +249,7 @@ class AdamW:
     weight_decay: float = 0.01
     decay: Decay = "all"
 
-    in_place = True
+    in_place = lr_by_row = True
 
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)
@@ -281,7 +284,7 @@ class Lamb:
     weight_decay: float = 0.0
     decay: Decay = "all"
 
-    in_place = True
+    in_place = lr_by_row = True
 
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)

@@ -53,6 +53,8 @@ def describe(value: Any) -> Any:
 
 def files_in(value: Any, downloaded: bool = False) -> Iterator[Path]:
     """Yield the user's files that a part names, or the parts inside it; or the `downloaded` files instead."""
+    if value is None or type(value) in (bool, int, float, str):  # most are, and a sweep asks several times per run
+        return
     # The method `files` of a run inside a part would name the files of its fields a second time.
     if not hasattr(value, COPIED):
         traits = declared(FileTraits, value)

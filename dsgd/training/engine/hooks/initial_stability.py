@@ -16,7 +16,7 @@ from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.resources import ran_out
-from dsgd.ensemble.state import STATISTICS, World
+from dsgd.ensemble.state import STATISTICS, State, World
 from dsgd.gradients import Plain, Sam, SpectralSam, Usam
 from dsgd.metrics.head_curvature import Head, head_of
 from dsgd.metrics.step_rule import StepRule
@@ -72,19 +72,13 @@ class InitialStability:
 
 def initial_stability(simulation: Simulation, world: World) -> InitialStability | None:
     """Measure the head of the first replica here, on one mini-batch. Return None if no threshold is known."""
-    run, network, state = simulation.run, simulation.network, world.ensemble
-    examples = checked_examples(run, network)
+    run = simulation.run
+    examples = checked_examples(run, simulation.network)
     if not examples:
         return None
-    batch = simulation.data.train.head(examples)
-    buffers = state.buffers[STATISTICS][0] if state.buffers else None
-    try:
-        with filtered_warnings("ignore"):
-            head = head_of(network, state.params.matrix[0], buffers, batch)
-    except Exception as error:  # a module that trains need not have second derivatives
-        if is_fatal(error) and not ran_out(error):
-            raise
-        return None
+    if examples not in simulation.initial_heads:
+        simulation.initial_heads[examples] = _measure_head(simulation, world.ensemble, examples)
+    head = simulation.initial_heads[examples]
     if head is None or head.scale_invariant or not head.curvature > 0:
         return None
 
@@ -94,6 +88,18 @@ def initial_stability(simulation: Simulation, world: World) -> InitialStability 
         return None
     limit = StepRule(1.0, sgd.momentum, sgd.nesterov).edge()
     return InitialStability(head, factor * run.when(0).lr_max, limit / head.curvature, run.optimizer == Sgd())
+
+
+def _measure_head(simulation: Simulation, state: State, examples: int) -> Head | None:
+    batch = simulation.data.train.head(examples)
+    buffers = state.buffers[STATISTICS][0] if state.buffers else None
+    try:
+        with filtered_warnings("ignore"):
+            return head_of(simulation.network, state.params.matrix[0], buffers, batch)
+    except Exception as error:  # a module that trains need not have second derivatives
+        if is_fatal(error) and not ran_out(error):
+            raise
+        return None
 
 
 def checked_examples(run: Run, network: Network) -> int:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.ensemble.kernels import arithmetic
-from dsgd.ensemble.rng import Key, Row, generator, normal, normal_rows
+from dsgd.ensemble.rng import Key, Row, generator, normal, shared_normal_rows
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -170,7 +170,7 @@ class Noise:
             purpose: The key of the draw; another purpose gives independent noise.
             sample: The number of the draw, if there are several.
         """
-        return normal_rows(matrix, self.rows, *self.path, purpose, self.step, sample)
+        return shared_normal_rows(matrix, self.rows, *self.path, purpose, self.step, sample)
 
     def coefficients(self, size: int, purpose: str, sample: int = 0) -> np.ndarray:
         """Return standard normal numbers (rows, size), for samples of the replicas' distribution.

@@ -144,9 +144,9 @@ def with_unjudged(runs: Iterable[Sequence[Symptom]], judged: Callable[[int], boo
     return compared
 
 
-def loss_explosion(rows: Rows, factor: float = EXPLOSION) -> str:
+def loss_explosion(rows: Rows, factor: float = EXPLOSION, columns: Sequence[str] = LOSSES) -> str:
     """Return the evidence that the last finite loss is far above the first; else ""."""
-    for column in LOSSES:
+    for column in columns:
         losses = [*_curve(rows, column).values()]
         if losses and losses[-1] > factor * max(abs(losses[0]), 1):
             return f"{column} grew from {losses[0]:.3g} to {losses[-1]:.3g}"

@@ -12,6 +12,7 @@ import pickle
 import time
 import uuid
 import warnings
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -37,7 +38,7 @@ from dsgd.storage.snapshots import own_leaves
 from dsgd.training.engine.checkpoint_schedule import state_bytes
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
-from dsgd.training.engine.stacking import values_of
+from dsgd.training.engine.stacking import rate_and_noise_of
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -73,49 +74,59 @@ class Group(Protocol):
 
 
 def train_group(backend: Any, group: Group, environment: Environment = None) -> None:
-    """Train all passes of a group."""
+    """Train all passes of a group: as one stack if that works, and else in parts.
+
+    Each part ends at once, so that a killed process loses no finished run.
+    """
     runs = group.runs
-    is_stacked = len(runs) > 1
+    parts = [[*range(len(runs))]]
     while start := group.begin(environment):
-        if not is_stacked:
-            _train_in_turn(backend, group, start)
-            continue
-        try:
-            saved = (start.worlds, start.keepers) if start.keepers else ()
-            outcomes = backend.train_pack(runs, start.observers, *saved)
-        except NotStackable:
-            is_stacked = False
-            continue  # the pass begins again, as after a lost worker
-        except Exception as error:
-            if _may_be_of_some(error, runs):
-                got = f"this error among {len(runs)} runs that train together, so they now train one by one"
-                warnings.warn(f"got {got}: {describe_error(error)}", stacklevel=1)
-                is_stacked = False
-                continue
-            outcomes = [error] * len(runs)
-        group.end(outcomes)
+        for part in parts:
+            outcomes: list[Outcome | None] = [None] * len(runs)
+            try:
+                for index, outcome in _train_part(backend, runs, start, part).items():
+                    outcomes[index] = outcome
+            except Exception as error:
+                if smaller := _parts_after(error, runs, part):
+                    parts = smaller
+                    break  # the pass begins again, as after a lost worker
+                for index in part:
+                    outcomes[index] = error
+            if any(outcome is not None for outcome in outcomes):
+                group.end(outcomes)
 
 
-def _may_be_of_some(error: Exception, runs: Sequence[Run]) -> bool:
-    """True if the runs at one learning rate or noise level may have caused it, as with a loss that refuses NaN."""
-    is_of_machine = is_fatal(error) or isinstance(error, GpuError | OSError | OtherModel)
-    return not is_of_machine and len({values_of(run) for run in runs}) > 1
+def _train_part(backend: Any, runs: Sequence[Run], start: Start, part: Sequence[int]) -> dict[int, Outcome]:
+    """Train the runs with these indices together, unless all of them would only fill rows."""
+    observers = [start.observers[index] for index in part]
+    worlds = [start.worlds[index] for index in part] if start.worlds else []
+    keepers = [start.keepers[index] for index in part] if start.keepers else []
+    if keepers and not any(keepers):
+        return {}
+    if len(part) == 1:
+        saved = (worlds[0] if worlds else None, keepers[0]) if keepers else ()
+        return {part[0]: backend.train(runs[part[0]], observers[0], *saved)}
+    outcomes = backend.train_pack([runs[index] for index in part], observers, *((worlds, keepers) if keepers else ()))
+    return dict(zip(part, outcomes, strict=True))
 
 
-def _train_in_turn(backend: Any, group: Group, start: Start) -> None:
-    """Train the runs of a pass one by one. Each ends at once, so that a killed process loses no finished run."""
-    for index, run in enumerate(group.runs):
-        saved: tuple[Any, ...] = ()
-        if start.keepers:
-            if start.keepers[index] is None:  # it would only fill the rows of a stack
-                continue
-            saved = (start.worlds[index] if start.worlds else None, start.keepers[index])
-        outcomes: list[Outcome | None] = [None] * len(group.runs)
-        try:
-            outcomes[index] = backend.train(run, start.observers[index], *saved)
-        except Exception as error:
-            outcomes[index] = error
-        group.end(outcomes)
+def _parts_after(error: Exception, runs: Sequence[Run], part: Sequence[int]) -> list[list[int]]:
+    """Return the smaller stacks that may get past the error of a part; none if it ends all runs of the part."""
+    if isinstance(error, NotStackable) and len(part) > 1:
+        return [[index] for index in range(len(runs))]
+    # The runs at one learning rate may have caused it, as with a loss that refuses NaN.
+    by_values: dict[str, list[int]] = defaultdict(list)
+    for index in part:
+        by_values[rate_and_noise_of(runs[index])].append(index)
+    is_machine_error = is_fatal(error) or isinstance(error, GpuError | OSError | OtherModel)
+    if is_machine_error or len(by_values) == 1:
+        return []
+    warnings.warn(
+        f"a stack of {len(part)} runs failed ({describe_error(error)}), so each learning rate and noise level now "
+        "trains apart. If a component declares lr_by_row, check that it works with a vector as its learning rate",
+        stacklevel=1,
+    )
+    return [*by_values.values()]
 
 
 def fail_group(group: Group, error: Exception) -> None:
@@ -241,14 +252,15 @@ class RemoteGroup:
     def call(self, index: int, method: str, /, *arguments: Any, **details: Any) -> bool:
         """Pass on a call for a run's observers or keeper. Steps and rows are collected for a moment."""
         # Of a run's steps between two of its other calls, only the latest is needed.
-        place = self._latest_steps.pop(index, None)
-        if method != "stepped" or place is None:
-            place = len(self._calls)
-            self._calls.append((index, method, arguments, details))
+        call = index, method, arguments, details
+        if method != "stepped":
+            self._latest_steps.pop(index, None)
+            self._calls.append(call)
+        elif index in self._latest_steps:
+            self._calls[self._latest_steps[index]] = call
         else:
-            self._calls[place] = index, method, arguments, details
-        if method == "stepped":
-            self._latest_steps[index] = place
+            self._latest_steps[index] = len(self._calls)
+            self._calls.append(call)
         return self._report() if method not in ("stepped", "measured") or self._due() else False
 
     def stopping(self) -> bool:
@@ -288,7 +300,7 @@ class _RemoteKeeper:
     def __init__(self, group: RemoteGroup, index: int, every: int, traits: KeeperTraits) -> None:
         self.call, self.stopping, self.every = partial(group.call, index), group.stopping, every
         self.interval, self.optional, self.most_last_bytes = traits.interval, traits.optional, traits.most_last_bytes
-        self.among_many = traits.among_many
+        self.in_sweep = traits.in_sweep
         self.sent = partial(group.sent, index)
 
     def keep(self, world: World) -> None:

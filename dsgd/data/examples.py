@@ -268,7 +268,7 @@ class DataTraits:
 
     Args:
         alike: For one of many random draws of the same sizes, a value that is the same for all of them. Their runs are
-            then trained together (`dsgd.training.engine.batched_runs`).
+            then trained together as a stack.
     """
 
     alike: DataSource | None = None

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from numbers import Real
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.params import Params
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import KnobError
 from dsgd.quantities import BESIDE_METRICS, UNITS
@@ -63,6 +64,8 @@ def _as_tensor(column: str, value: Any, like: Tensor) -> Tensor:
     if isinstance(value, Real):
         return like.new_full((), float(value), dtype=torch.float64)
     rows = len(like)
+    if isinstance(value, Params) and value.shape == (rows, 1):  # such as the learning rates of stacked runs
+        value = value.matrix
     shape = getattr(value, "shape", None)
     if not isinstance(value, torch.Tensor | np.ndarray) or shape not in ((), (rows,), (rows, 1)):
         got = f"a {type(value).__name__}" if shape is None else f"shape {tuple(shape)}"

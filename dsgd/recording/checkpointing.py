@@ -116,7 +116,7 @@ class FolderKeeper:
         return 60 * self.keeping.checkpoint_minutes
 
     @property
-    def among_many(self) -> bool:
+    def in_sweep(self) -> bool:
         return bool(self.in_stack_of)
 
     @property

@@ -13,6 +13,7 @@ from dsgd.algorithms.traits import is_built_in, traits_of
 from dsgd.backends.local import LocalBackend
 from dsgd.data import Digits, Regression
 from dsgd.ensemble import norm
+from dsgd.ensemble.rng import normal_rows
 from dsgd.errors import Diverged
 from dsgd.gradients import GRADIENTS, Estimate, Gsam, Rsgs
 from dsgd.training.recipe.optimizers import OPTIMIZERS
@@ -35,7 +36,11 @@ class Normalized:
     def advance(self, state, step):
         state, g = step.estimate(state)
         m = 0.5 * state.recall("m") + step.at.lr / step.at.lr_max * g
-        length = step.at.lr / (1 + norm(m))
+        lr = step.at.lr
+        lr /= (1 + step.at.step) ** 0.5  # a float would stay as it is
+        noise = normal_rows(g.matrix, step.rows, "own", step.at.step)
+        state = state.at(0.01 * step.at.lr**0.5 * noise + state.params)
+        length = lr / (1 + norm(m))
         return state.keep(m=m).log(length=length).at(step.mix(state.params) - length * m)
 
 
@@ -64,6 +69,7 @@ class Squashed:
         return {}
 
     def update(self, grads, memory, p, lr):
+        lr *= 0.5
         return -lr * (grads.tanh() + p), memory
 
 

@@ -3,6 +3,7 @@
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -10,8 +11,9 @@ import torch
 from torch.utils.data import TensorDataset
 
 import dsgd
-from dsgd.backends import groups
-from dsgd.errors import Diverged
+from dsgd.backends import LocalBackend, groups
+from dsgd.backends.tracing import Tracer
+from dsgd.errors import Diverged, diverged
 from dsgd.recording.signals import Terminated
 from dsgd.storage.run_folder import read_events, read_summary
 from dsgd.study.sweeps import StudyError
@@ -124,6 +126,15 @@ def test_a_sudden_nan_in_a_sweep_is_traced(repetitions):
     assert repetitions.call_count == 2
 
 
+def test_a_huge_test_loss_does_not_hide_a_sudden_nan(repetitions):
+    run = run_of(loss=root_of_target, metrics=["accuracy"], measure_every=1)
+    rows = [{"step": 0, "test_loss_mean_model": 1.0}, {"step": 1, "test_loss_mean_model": 1e9}]
+    tracer = Tracer(run, (), None, SimpleNamespace(in_sweep=True, stopping=lambda: False))
+    tracer.history += rows
+    tracer.explain(error := diverged("replica 0 is", 5), "cpu")
+    assert "it came suddenly" in str(error)
+
+
 @dataclass(frozen=True)
 class Bounded:
     every: int | None = 2
@@ -134,10 +145,30 @@ class Bounded:
         return {}
 
 
-def test_an_error_at_one_rate_fails_only_its_runs():
-    with pytest.warns(UserWarning, match="one by one"), pytest.raises(StudyError, match="too large"):
-        dsgd.sweep(run_of(metrics=[Bounded()]), lr=RATES, out="out")
-    assert states("out") == ["finished", "finished", "failed"]
+@pytest.mark.parametrize("checkpoint_every", [0, 1])
+def test_an_error_at_one_rate_fails_only_its_runs(checkpoint_every):
+    with (
+        patch.object(LocalBackend, "train_pack", autospec=True, side_effect=LocalBackend.train_pack) as stacks,
+        pytest.warns(UserWarning, match="trains apart"),
+        pytest.raises(StudyError, match="too large"),
+    ):
+        dsgd.sweep(run_of(metrics=[Bounded()]), lr=RATES, seed=[0, 1], out="out", checkpoint_every=checkpoint_every)
+    assert states("out") == ["finished"] * 4 + ["failed"] * 2
+    assert [len(call.args[1]) for call in stacks.call_args_list] == [6, 2, 2, 2]
+
+
+def test_tracked_stacks_form_again_after_an_interruption(small_stacks, monkeypatch):
+    small_stacks(5)
+    monkeypatch.setattr("dsgd.study.sweeps.trainer.MOST_TRACKED", 3)
+    monkeypatch.setattr("dsgd.recording.recorded.start_trackers", lambda *_: [])
+    monkeypatch.setattr("dsgd.study.sweeps.trainer.track_afterwards", lambda *_: None)
+    monkeypatch.setattr("dsgd.study.sweeps.jobs.check_trackers", lambda *_: None)
+    options = {"track": ["tensorboard"], "seeds": 5, "rates": RATES[:2]}
+    with pytest.raises(Terminated):
+        sweep("cut", observers=[Signals(18)], **options)
+    for out in ("cut", "whole"):
+        sweep(out, **options)
+    assert stacks_in("cut") == stacks_in("whole") == [2, 2, 3, 3]
 
 
 PLUGIN = """
@@ -156,4 +187,4 @@ def test_the_dry_run_names_the_missing_declaration(dsgd_command, own_parts, comm
     words = command, *WORDS, "algorithm=own", "lr=0.1,0.2", "steps=4", "--plugin", "own.py", "--dry-run"
     status, _, err = dsgd_command(*words)
     assert status == 0
-    assert "if Own declared `lr_by_row = True`" in err
+    assert "Own does not declare `lr_by_row = True`," in err

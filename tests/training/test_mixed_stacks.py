@@ -157,8 +157,25 @@ def test_only_declarations_that_would_help_are_named(small, settings, grid, miss
     sentences = missing_declarations(runs, on_gpu=False)
     assert len(sentences) == len(missing)
     for sentence, (kind, names) in zip(sentences, missing.items(), strict=True):
-        assert f" {kind} " in sentence
+        assert sentence.startswith(f"{kind} ")
         assert [name for name in stacking.DECLARATIONS if f"`{name} = True`" in sentence] == names
+
+
+class Frozen(dsgd.Run):
+    def when(self, step):
+        return replace(super().when(step), lr=0.0)
+
+
+def test_a_subclass_of_run_keeps_its_own_rates():
+    runs = [Frozen(model="linear", n=3, steps=2, lr=lr, metrics=["consensus"]) for lr in (0.1, 0.2)]
+    for result in CPU.train_pack(runs, [(), ()]):
+        assert result.history[-1]["consensus_distance"] < 1e-6
+
+
+def test_costly_evaluations_leave_several_stacks_for_the_workers():
+    runs = [dsgd.Run(model="linear", n=8, batch_size=4, lr=0.01 * k) for k in range(1, 13)]
+    assert len(packs(runs)) == 1
+    assert len(packs([run.with_settings(measure_every=1) for run in runs])) > 1
 
 
 def test_a_large_grid_is_divided_equally_and_by_seed(small, monkeypatch):

@@ -35,7 +35,8 @@ class InputGroups:
         import torch
 
         layer = _only_layer(network)
-        size, count = np.bincount(groups).max(), groups.max() + 1
+        sizes = np.bincount(groups)
+        size, count = sizes.max(), len(sizes)
         if layer is None or size * count > MOST_SLOTS_PER_ROW * len(groups):
             return None
         outputs = network.layout.spans[f"{layer}.weight"][2][0]
@@ -93,5 +94,7 @@ def _only_layer(network: RowFunction) -> str | None:
     from torch import nn
 
     chain = chain_of(network.module) if network.way == "stacked" else None
-    layers = [(name, layer) for name, layer in chain or () if type(layer) is not nn.Flatten]
+    if chain is None:
+        return None
+    layers = [(name, layer) for name, layer in chain if type(layer) is not nn.Flatten]
     return layers[0][0] if len(layers) == 1 and type(layers[0][1]) is nn.Linear else None

@@ -24,15 +24,23 @@ class LossGrowth:
 
     def note(self, loss: Tensor) -> None:
         """Take a step's losses. A GPU finds a divergence steps later, so there a row keeps its last finite one."""
-        first, latest = self._losses or (loss, loss)
-        self._losses = first, (loss.where(loss < math.inf, latest) if loss.is_cuda else loss)
+        if self._losses is None:
+            self._losses = loss, loss
+            return
+        first, latest = self._losses
+        if loss.is_cuda:
+            loss = loss.where(loss < math.inf, latest)
+        self._losses = first, loss
 
     def explosion(self, run: RunSpec, first_row: int = 0) -> str:
         """Return the evidence that the largest loss of a run's honest replicas has exploded; else ""."""
         if self._losses is None:
             return ""
-        own = (loss[first_row : first_row + run.n].tolist() for loss in self._losses)
-        first, latest = (np.delete(losses, modifiers.excluded(run)).max() for losses in own)
+        first, latest = (_largest(loss[first_row : first_row + run.n], run) for loss in self._losses)
         if latest > EXPLODED * max(abs(first), 1):
             return f"the mini-batch loss grew from {first:.3g} to {latest:.3g}"
         return ""
+
+
+def _largest(loss: Tensor, run: RunSpec) -> float:
+    return float(np.delete(loss.tolist(), modifiers.excluded(run)).max())

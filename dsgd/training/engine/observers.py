@@ -114,7 +114,7 @@ class KeeperTraits:
         most_last_bytes: The size of the largest state that `keep_last` gets.
         keep_own_result: A method `(params)` that gets the worker's own replicas after the last step. With it nothing
             is gathered: checkpoints, snapshots and the result have the worker's own rows, in every worker.
-        among_many: The run is one of a sweep, a tuning or a study. If its loss explodes, it is not repeated.
+        in_sweep: The run is one of a sweep, a tuning or a study. If its loss explodes, it is not repeated.
     """
 
     keep_last: Callable[[World, Mapping[str, Tensor]], None] | None = None
@@ -123,4 +123,4 @@ class KeeperTraits:
     optional: bool = False
     most_last_bytes: float = float("inf")
     keep_own_result: Callable[[Mapping[str, Tensor]], None] | None = None
-    among_many: bool = False
+    in_sweep: bool = False

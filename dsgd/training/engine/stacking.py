@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from copy import copy
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -32,7 +32,7 @@ from dsgd.gossip.strategies import GossipTraits, strategies_in
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.models.model import is_users
 from dsgd.training import modifiers
-from dsgd.training.engine.setup.effort import gradient_multiplications
+from dsgd.training.engine.setup.effort import Pace
 from dsgd.training.engine.setup.initialization import start_network, start_row
 from dsgd.training.engine.setup.padding import PaddingRule, is_uneven
 from dsgd.training.modifiers import Keeps
@@ -48,15 +48,14 @@ if TYPE_CHECKING:
 MOST_ROWS = 1024
 MOST_NUMBERS = 2**22  # parameters of a stack; above, arithmetic dominates anyway
 TINY_NUMBERS = 2**16  # parameters up to which a stack may have more than MOST_ROWS
-ENOUGH_WORK = 3 * 10**7  # multiplications in a step; a CPU gains more from another process than from a larger stack
+# A stack's arithmetic as a multiple of its function calls' time, above which other workers gain more than its size
+ENOUGH_ARITHMETIC = 1.5
+GPU_OVER_CORE = 32  # in arithmetic per second; the calls take as long on both
 COMPARED_MASKS = 64  # of two seeds' modules; one mask may drop the very branch in which they differ
 
 ROW_WISE = "row_wise"
 LR_BY_ROW = "lr_by_row"
-DECLARATIONS = {
-    ROW_WISE: "it treats each replica alone, apart from the operations of `step`",
-    LR_BY_ROW: "its learning rate may be a tensor with one number per replica",
-}
+DECLARATIONS = (ROW_WISE, LR_BY_ROW)
 
 
 def packs(runs: Sequence[Run], on_gpu: bool = False, assumed: Collection[str] = ()) -> list[list[int]]:
@@ -78,36 +77,48 @@ def missing_declarations(runs: Sequence[Run], on_gpu: bool) -> list[str]:
     fewest = len(packs(runs, on_gpu, DECLARATIONS))
     needed: dict[str, list[str]] = defaultdict(list)
     for name, classes in lacking.items():
-        if classes and len(packs(runs, on_gpu, DECLARATIONS.keys() - {name})) > fewest:
+        if classes and len(packs(runs, on_gpu, {*DECLARATIONS} - {name})) > fewest:
             for kind in classes:
-                needed[kind].append(f"`{name} = True` if {DECLARATIONS[name]}")
+                needed[kind].append(f"`{name} = True`")
     return [
-        f"more of these small runs would train together if {kind} declared {', and '.join(declarations)}"
+        f"{kind} does not declare {' and '.join(declarations)}, so fewer of these small runs train together; "
+        'the manual\'s "Stacking" says what that promises'
         for kind, declarations in needed.items()
     ]
 
 
-def start_of(run: Run) -> tuple[str, int]:
+def data_and_seed_of(run: Run) -> tuple[str, int]:
     """Return what decides the initial module and the mini-batches of a run, among those of its stack."""
     return repr((run.task.data, split_rule(run.task))), run.seed
 
 
-def values_of(run: Run) -> str:
+def rate_and_noise_of(run: Run) -> str:
     """Describe a run's learning rate and gradient noise."""
     return repr((run.learning_rate, run.gradient_noise))
 
 
 def _components_without(name: str, run: Run, assumed: Collection[str] = ()) -> list[object]:
     """Return the run's components that a stack needs this declaration from, and that lack it."""
-    algorithm, gradient = run.algorithm_traits, declared(GradientTraits, run.gradient)
-    values: list[tuple[object, bool]] = [(run.scheme, algorithm.row_wise), (run.gradient, gradient.row_wise)]
-    if name == LR_BY_ROW:
-        values = [(run.scheme, algorithm.lr_by_row), (run.gradient, gradient.lr_by_row)]
-        values.append((run.optimizer, run.optimizer_traits.lr_by_row))
-        values += [(strategy, declared(GossipTraits, strategy).lr_by_row) for strategy in strategies_in(run.gossip)]
-        values = [(part, value and declares_itself(part, name)) for part, value in values]
-    lacking = [part for part, value in values if not value]
+    lacking = _without_row_wise(run) if name == ROW_WISE else _without_lr_by_row(run)
     return [part for part in lacking if is_built_in(type(part))] if name in assumed else lacking
+
+
+def _without_row_wise(run: Run) -> list[object]:
+    traits: list[tuple[object, Any]] = [
+        (run.scheme, run.algorithm_traits),
+        (run.gradient, declared(GradientTraits, run.gradient)),
+    ]
+    return [part for part, own in traits if not own.row_wise]
+
+
+def _without_lr_by_row(run: Run) -> list[object]:
+    traits: list[tuple[object, Any]] = [
+        (run.scheme, run.algorithm_traits),
+        (run.gradient, declared(GradientTraits, run.gradient)),
+        (run.optimizer, run.optimizer_traits),
+        *((strategy, declared(GossipTraits, strategy)) for strategy in strategies_in(run.gossip)),
+    ]
+    return [part for part, own in traits if not (own.lr_by_row and declares_itself(part, LR_BY_ROW))]
 
 
 def _custom_classes_without(name: str, runs: Sequence[Run]) -> list[str]:
@@ -132,10 +143,10 @@ def _kind_name(run: Run, assumed: Collection[str]) -> str:
 def _stacks_of(runs: dict[int, Run], on_gpu: bool, assumed: Collection[str]) -> Iterator[list[int]]:
     """Group runs of one kind, which are given by their places."""
     first = next(iter(runs.values()))
-    network = None
-    if len(runs) > 1 and not _components_without(ROW_WISE, first, assumed) and _has_stackable_settings(first):
-        network = _network_of(first)
-    if network is None or (most := _most(first, network)) == 1:
+    can_stack = not _components_without(ROW_WISE, first, assumed) and _has_stackable_settings(first)
+    network = _network_of(first) if can_stack and len(runs) > 1 else None
+    most = _most(first, network) if network else 1
+    if network is None or most == 1:
         yield from ([place] for place in runs)
         return
 
@@ -143,26 +154,29 @@ def _stacks_of(runs: dict[int, Run], on_gpu: bool, assumed: Collection[str]) -> 
     batch_sizes: dict[tuple[str, int], int | None] = {}
     similar: dict[tuple[int, object], dict[int, Run]] = defaultdict(dict)
     for place, run in runs.items():
-        start = start_of(run)
+        start = data_and_seed_of(run)
         if start not in batch_sizes:
             batch_sizes[start] = _batch_size_in_stack(run, first, padding)
-        if (batch_size := batch_sizes[start]) is None:
+        batch_size = batch_sizes[start]
+        if batch_size is None:
             yield [place]
             continue
         # The shards depend on the seed, and with them the size of a full batch and the length of an epoch.
         in_epochs = run.epochs is not None or declared(LearningRateTraits, run.learning_rate).in_epochs
         similar[batch_size, run.epoch if in_epochs else None][place] = run
 
-    for (batch_size, _), equal_shapes in similar.items():
-        yield from _split(equal_shapes, most, most if on_gpu else _enough(first, network, batch_size))
+    for equal_shapes in similar.values():
+        enough = _most_merged(next(iter(equal_shapes.values())), network, most, on_gpu)
+        yield from _split(equal_shapes, most, enough)
 
 
-def _enough(run: Run, network: Network, batch_size: int) -> int:
-    """Return how many runs like this one make a step's function calls cheap beside its arithmetic on a CPU."""
-    per_example = gradient_multiplications(network.module, run.task.data.load().train.shape)
-    by_work = ENOUGH_WORK // max(1, per_example * batch_size * run.n)
-    by_size = max(_most(run, network), TINY_NUMBERS // (run.n * network.layout.d))
-    return min(by_work, by_size)
+def _most_merged(run: Run, network: Network, most: int, on_gpu: bool) -> int:
+    """Return how many runs like this one make the function calls cheap beside the arithmetic, evaluations included."""
+    pace = Pace.of(network.module, run.task.data.load())
+    calls = pace.seconds(run, stacked=0)
+    arithmetic = (pace.seconds(run) - calls) / (GPU_OVER_CORE if on_gpu else 1)
+    by_size = max(most, TINY_NUMBERS // (run.n * network.layout.d))
+    return min(by_size, int(ENOUGH_ARITHMETIC * calls / arithmetic))
 
 
 def _batch_size_in_stack(run: Run, first: Run, padding: PaddingRule) -> int | None:
@@ -176,10 +190,13 @@ def _batch_size_in_stack(run: Run, first: Run, padding: PaddingRule) -> int | No
 
 
 def _split(runs: dict[int, Run], most: int, enough: int) -> Iterator[list[int]]:
-    """Stack up to `most` runs with equal rate and noise. Pool the stacks of at most `enough`, and divide them anew."""
+    """Divide runs into stacks.
+
+    Runs with equal rate and noise fill stacks of `most`. Stacks of at most `enough` runs are merged, and split evenly.
+    """
     by_values: dict[str, list[int]] = defaultdict(list)
     for place, run in runs.items():
-        by_values[values_of(run)].append(place)
+        by_values[rate_and_noise_of(run)].append(place)
     pooled = []
     for places in by_values.values():
         for start in range(0, len(places), most):

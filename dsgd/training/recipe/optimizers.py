@@ -129,7 +129,7 @@ class OptimizerTraits:
             must each have memory of their own. A subclass with another `init` or `update` does not inherit it.
         update_with: `update` with a fifth argument, a `Replace`, through which it passes its new moments before it uses
             them. `optimizer_state` needs it. A subclass with another `update` does not inherit it.
-        lr_by_row: It also works if `lr` is a tensor (rows,) with one number per replica. Runs that differ in their
+        lr_by_row: It also works if `lr` is a vector with one number per replica. Runs that differ in their
             learning rates may then train together. A subclass of one of dsgd's optimizers does not inherit it.
     """
 

@@ -1,6 +1,7 @@
 """Count the examples that a run passes through its models, and guess their time from shapes alone.
 
-A guess may be off by a factor of three. It decides advice and the number of a job's processes, never a result.
+A guess may be off by a factor of three. It decides advice, the number of a job's processes, and the size of a stack,
+and through that at most a result's rounding.
 """
 
 from __future__ import annotations

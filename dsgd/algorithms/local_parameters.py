@@ -83,7 +83,8 @@ class _WholeModel:
             state, _ = self.update(state, self.shared * 0.0)
         local = self.part.rest_of(self.params.matrix)
         if self.change:
-            change = Scaled(as_rows(self.change[0]), self.change[1]).with_one_factor()
+            direction, factor = self.change
+            change = Scaled(as_rows(direction), factor).with_one_factor()
             local.add_(change.params.matrix, alpha=change.factor)
         return state.at(self.part.joined(state.params, local))
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from itertools import product
 from unittest.mock import patch
 
+import networkx as nx
 import pytest
 import torch
 from hypothesis import given, settings
@@ -60,6 +61,17 @@ def test_a_linear_model_on_shared_inputs_takes_the_steps_of_plain_pytorch(output
     for run, result in zip(runs, stacked, strict=True):
         plain = CPU.train(replace(run, plain=True))
         torch.testing.assert_close(dict(result.params), dict(plain.params), rtol=1e-10, atol=1e-12)
+
+
+def test_graphs_that_place_named_clients_differently_share_no_mini_batches():
+    x = torch.randn(3, 8, 5, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
+    clients = {name: TensorDataset(own, own[:, :1]) for name, own in zip("abc", x, strict=True)}
+    task = dsgd.data.per_replica(clients, clients["a"], labels="numbers")
+    common = {"task": task, "model": "linear", "batch_size": 4, "steps": 3, "dtype": "float64"}
+    runs = [dsgd.Run(topology=nx.path_graph(names), **common) for names in ("abc", "cab")]
+    assert packs(runs) == [[0, 1]]
+    for run, result in zip(runs, CPU.train_pack(runs, [(), ()]), strict=True):
+        torch.testing.assert_close(dict(result.params), dict(CPU.train(run).params), rtol=1e-10, atol=1e-12)
 
 
 def test_runs_with_one_seed_draw_and_check_once(small):

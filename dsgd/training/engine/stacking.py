@@ -88,7 +88,7 @@ def missing_declarations(runs: Sequence[Run], on_gpu: bool) -> list[str]:
 
 
 def data_and_seed_of(run: Run) -> tuple[str, int]:
-    """Return what decides the initial module and the mini-batches of a run, among those of its stack."""
+    """Return what decides a run's initial module and the sizes of its shards, among the runs of its stack."""
     return repr((run.task.data, split_rule(run.task))), run.seed
 
 

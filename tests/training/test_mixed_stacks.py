@@ -23,6 +23,7 @@ from dsgd.training import Sgd
 from dsgd.training.engine import stacking
 from dsgd.training.engine.hooks import initial_stability
 from dsgd.training.engine.stacking import missing_declarations, packs
+from dsgd.training.node_names import client_order
 from tests.helpers.mixed_stacks import CASES, Lookahead, Squashed, accepted, check_each_as_alone
 
 CPU = LocalBackend("cpu")
@@ -65,10 +66,11 @@ def test_a_linear_model_on_shared_inputs_takes_the_steps_of_plain_pytorch(output
 
 def test_graphs_that_place_named_clients_differently_share_no_mini_batches():
     x = torch.randn(3, 8, 5, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
-    clients = {name: TensorDataset(own, own[:, :1]) for name, own in zip("abc", x, strict=True)}
+    clients = {name: TensorDataset(own, own[:, :1]) for name, own in zip("cab", x, strict=True)}
     task = dsgd.data.per_replica(clients, clients["a"], labels="numbers")
     common = {"task": task, "model": "linear", "batch_size": 4, "steps": 3, "dtype": "float64"}
-    runs = [dsgd.Run(topology=nx.path_graph(names), **common) for names in ("abc", "cab")]
+    runs = [dsgd.Run(topology=graph, **common) for graph in (nx.path_graph("abc"), "ring")]
+    assert client_order(runs[0]) != client_order(runs[1])
     assert packs(runs) == [[0, 1]]
     for run, result in zip(runs, CPU.train_pack(runs, [(), ()]), strict=True):
         torch.testing.assert_close(dict(result.params), dict(CPU.train(run).params), rtol=1e-10, atol=1e-12)

@@ -112,7 +112,9 @@ def _train_part(backend: Any, runs: Sequence[Run], start: Start, part: Sequence[
 
 def _parts_after(error: Exception, runs: Sequence[Run], part: Sequence[int]) -> list[list[int]]:
     """Return the smaller stacks that may get past the error of a part; none if it ends all runs of the part."""
-    if isinstance(error, NotStackable) and len(part) > 1:
+    if len(part) == 1:
+        return []
+    if isinstance(error, NotStackable):
         return [[index] for index in range(len(runs))]
     # The runs at one learning rate may have caused it, as with a loss that refuses NaN.
     by_values: dict[str, list[int]] = defaultdict(list)

@@ -13,9 +13,7 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.backends import LocalBackend
 from dsgd.storage import read_history
-from tests.helpers.rows import near
 from tests.released import test_since_0_4
 from tests.released.test_since_0_3 import check_resumed, check_row, events_of_runs, read_json
 from tests.released.test_since_0_4 import succeed
@@ -173,23 +171,3 @@ def test_pickled_runs_equal_fresh_ones_and_train(release, calls):
     for name, then in read_json(release / "folders" / "pickled_runs.json").items():
         assert runs[name].with_settings(lr=0.2) == calls.pickled()[name].with_settings(lr=0.2)
         check_row(dsgd.train(runs[name]).history[-1], then)
-
-
-def test_a_grid_of_rates_resumes_with_the_stack_that_it_had_begun(tmp_path, monkeypatch):
-    stored = shutil.copytree(Path(__file__).parent / "0.6.0" / "stacks", tmp_path / "stacks")
-    monkeypatch.syspath_prepend(stored)
-    monkeypatch.delitem(sys.modules, "rates", raising=False)
-    stacks, train_pack = [], LocalBackend.train_pack
-
-    def noting(backend, runs, observers, worlds, keepers):
-        stacks.append((sorted({run.lr for run in runs}), [world.step for world in worlds]))
-        return train_pack(backend, runs, observers, worlds, keepers)
-
-    monkeypatch.setattr(LocalBackend, "train_pack", noting)
-    results = import_module("rates").sweep(stored / "interrupted")
-    assert stacks == [([0.2], [4, 4]), ([0.3, 0.4], [])]
-    then = read_json(stored / "uninterrupted.json")
-    assert len(results) == len(then)
-    for key in results:
-        for now, row in zip(results[key], then[f"{key['lr']} {key['seed']}"], strict=True):
-            assert {name: now[name] for name in row} == near(row, rel=1e-10, abs=1e-12)

@@ -1,7 +1,10 @@
 """A grid of learning rates trains in stacks: their workers, resumes, divergences and errors."""
 
+import json
 import shutil
+import sys
 from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -19,6 +22,7 @@ from dsgd.storage.run_folder import read_events, read_summary
 from dsgd.study.sweeps import StudyError
 from dsgd.training.engine import stacking
 from dsgd.training.engine.divergence.repetition import Repetition
+from tests.helpers.rows import near
 from tests.helpers.sweeps import WORDS, Signals, assert_same_bits, current, states
 
 pytestmark = pytest.mark.slow
@@ -188,3 +192,23 @@ def test_the_dry_run_names_the_missing_declaration(dsgd_command, own_parts, comm
     status, _, err = dsgd_command(*words)
     assert status == 0
     assert "Own does not declare `lr_by_row = True`," in err
+
+
+def test_a_grid_of_rates_resumes_with_the_stack_that_it_had_begun(tmp_path, monkeypatch):
+    stored = shutil.copytree(Path(__file__).parents[1] / "released" / "0.6.0" / "stacks", tmp_path / "stacks")
+    monkeypatch.syspath_prepend(stored)
+    monkeypatch.delitem(sys.modules, "rates", raising=False)
+    stacks, train_pack = [], LocalBackend.train_pack
+
+    def noting(backend, runs, observers, worlds, keepers):
+        stacks.append((sorted({run.lr for run in runs}), [world.step for world in worlds]))
+        return train_pack(backend, runs, observers, worlds, keepers)
+
+    monkeypatch.setattr(LocalBackend, "train_pack", noting)
+    results = import_module("rates").sweep(stored / "interrupted")
+    assert stacks == [([0.2], [4, 4]), ([0.3, 0.4], [])]
+    then = json.loads((stored / "uninterrupted.json").read_text("utf-8"))
+    assert len(results) == len(then)
+    for key in results:
+        for now, row in zip(results[key], then[f"{key['lr']} {key['seed']}"], strict=True):
+            assert {name: now[name] for name in row} == near(row, rel=1e-10, abs=1e-12)

@@ -111,9 +111,13 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
         if column == LOSSES[1] and _curve(rows, LOSSES[0]).get(step, last) < (1 - EXCESS) * first:
             remedy = "the training loss is low, so try early_stopping against overfitting"
         found.insert(0, Symptom(ROSE, evidence, remedy))
-    elif step >= PATIENCE and first - last < UNCHANGED * abs(first):
+    elif step >= PATIENCE and first - last < UNCHANGED * abs(first) and not _only_gossips(rows):
         found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
     return found
+
+
+def _only_gossips(rows: Rows) -> bool:
+    return {*_curve(rows, "lr").values()} == {0}
 
 
 def _can_oscillate(config: Mapping[str, Any]) -> bool:

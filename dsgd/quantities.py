@@ -23,9 +23,13 @@ BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has
 BEST = "best."  # before a column's name: its value at the best step
 FULL_EPSILON = "full_length_epsilon"
 MESSAGE_AGE = "message_age"
+SPECTRAL_GAP = "spectral_gap"  # no column: figures find it from each run's topology
+DISTANCE, SUBOPTIMALITY = "distance_to_optimum_replicas_mean", "suboptimality_mean_model"
+OPTIMUM_COLUMNS = (DISTANCE, "distance_to_optimum_mean_model", SUBOPTIMALITY)
 
 # The main columns of each view, in the order shown. A dict also gives their labels.
 RESULT_COLUMNS = (  # a printed `Result`
+    *OPTIMUM_COLUMNS,
     "train_loss_mean_model",
     "test_loss_mean_model",
     "test_accuracy_mean_model",
@@ -37,11 +41,14 @@ OWN_TEST_COLUMNS = (  # added with `own_tests`
     "own_test_accuracy_replicas_mean",
 )
 PROGRESS_COLUMNS = {  # a progress line
+    SUBOPTIMALITY: "suboptimality",
     "test_accuracy_mean_model": "test accuracy",
     "train_loss_mean_model": "train loss",
     "running_loss": "running loss",
 }
 LIVE_COLUMNS = {  # the live view in a terminal
+    DISTANCE: "squared distance to the optimum",
+    SUBOPTIMALITY: "suboptimality",
     "train_loss_mean_model": "train loss",
     "running_loss": "running loss",
     "test_loss_mean_model": "test loss",
@@ -52,6 +59,7 @@ LIVE_COLUMNS = {  # the live view in a terminal
     "consensus_distance": "consensus distance",
 }
 SUMMARY_COLUMNS = (  # the summary of a run or a comparison on the command line
+    *OPTIMUM_COLUMNS,
     "perplexity_mean_model",
     "train_loss_mean_model",
     "test_loss_mean_model",
@@ -66,6 +74,8 @@ SUMMARY_COLUMNS = (  # the summary of a run or a comparison on the command line
     "bytes_sent",
 )
 SWEEP_COLUMNS = (  # the table of a sweep
+    DISTANCE,
+    SUBOPTIMALITY,
     "perplexity_mean_model",
     "train_loss_mean_model",
     "test_accuracy_mean_model",
@@ -76,6 +86,7 @@ SWEEP_COLUMNS = (  # the table of a sweep
     "simulated_seconds",
 )
 LISTING_COLUMNS = {  # `dsgd runs`
+    SUBOPTIMALITY: "suboptimality",
     "perplexity_mean_model": "perplexity",
     "test_accuracy_mean_model": "test accuracy",
     "train_loss_mean_model": "train loss",
@@ -83,6 +94,8 @@ LISTING_COLUMNS = {  # `dsgd runs`
     "simulated_seconds": "simulated seconds",
 }
 REPORT_CARDS = (  # the top of a run's report: label, column and caption
+    ("squared distance to the optimum", DISTANCE, "mean over the replicas"),
+    ("suboptimality", SUBOPTIMALITY, "averaged model"),
     ("perplexity", "perplexity_mean_model", "averaged model, on the test text"),
     ("test accuracy", "test_accuracy_mean_model", "averaged model"),
     ("test loss", "test_loss_mean_model", "averaged model"),
@@ -97,6 +110,7 @@ MAIN_COLUMNS = (  # where only one column is shown, it is the first of these tha
     "perplexity_mean_model",
     "test_loss_mean_model",
     "train_loss_mean_model",
+    DISTANCE,
 )
 REPLICA_ACCURACIES = "replica_test_accuracies"
 
@@ -131,7 +145,7 @@ QUANTITIES = {
     "accuracy|auroc|f1|drift_(base|new|harmonic)": Quantity(HIGHER, 0, 1, "share"),
     "ece": Quantity(LOWER, 0, 1, "share"),
     "perplexity": Quantity(LOWER, 1),
-    "loss|nll|brier|mse|rmse|mae|distance|trace_xi": Quantity(LOWER, 0),
+    "loss|nll|brier|mse|rmse|mae|distance|trace_xi|suboptimality": Quantity(LOWER, 0),
     "bytes": Quantity(LOWER, 0, unit="bytes"),
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),

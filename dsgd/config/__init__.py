@@ -35,6 +35,7 @@ from dsgd.training.settings.parameters import with_preset_components
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
 from dsgd.training.settings.registry import PARTS
+from dsgd.training.settings.task_defaults import with_task_defaults
 from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import TASKS
 
@@ -195,7 +196,7 @@ def _amount(kind: type, given: Any, path: str) -> Any:
 
 
 def _run(given: Mapping[str, Any]) -> Run:
-    given, conflicts = spelled_out(given)
+    given, conflicts = spelled_out(with_task_defaults(given))
     readers: dict[str, Read] = {name: partial(choice, words) for name, words in settings_with(Run, "choices").items()}
     readers |= settings_with(Run, "read")
     values, problems = attempted(knob_readers(Run, given, "", readers, (), (*SHORT_KEYS, *BESIDE_RUN)))

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 import numpy as np
 
 from dsgd.data.examples import DataSet
+from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import Row, generator, stream_key
 from dsgd.ensemble.transfers import to_device
@@ -177,11 +178,7 @@ class Mixup:
         """Refuse inputs and labels that have no blend."""
         if data.tokens or any(argument.kind != "float" for argument in data.arguments):
             raise InputError("got mixup for tokens; expected inputs that are numbers")
-        if data.targets == "positions" or data.criterion not in (
-            "cross_entropy",
-            "mean_squared_error",
-            "binary_cross_entropy",
-        ):
+        if data.targets == "positions" or data.criterion not in ("cross_entropy", BINARY, *REGRESSIONS):
             raise InputError("got mixup for labels that cannot be blended; expected classes, soft labels or numbers")
 
     def apply(self, x: Tensor, y: Tensor, draws: Draws) -> tuple[Tensor, Tensor]:

@@ -16,7 +16,7 @@ from dsgd.data.originals import Original
 from dsgd.data.representatives import seeded_sample
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import IDS, Argument, Call, pad_id_of, takes_texts
-from dsgd.ensemble.kernels.criteria import BINARY, Targets
+from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS, Targets
 from dsgd.ensemble.kernels.module_copies import embeds_tokens
 from dsgd.ensemble.kernels.outputs import OutputLayout
 from dsgd.errors import KnobError, bad_value
@@ -149,8 +149,9 @@ class DataSet:
         sha256: The hash of the complete source.
         criterion: The loss of one example. "cross_entropy" is that of the model's output and the label; "squared_error"
             is |output - one-hot label + 1 / classes|^2 / 2; "signed_squared_error" is (f - y)^2 of the one output f and
-            y = -1, +1 for the labels 0, 1; "mean_squared_error" is that of outputs and numbers; "output" is the
-            model's output itself; "binary_cross_entropy" is that of logits and numbers that are 0 or 1.
+            y = -1, +1 for the labels 0, 1; "mean_squared_error" is that of outputs and numbers, and
+            "half_squared_error" half of it; "output" is the model's output itself; "binary_cross_entropy" is that of
+            logits and numbers that are 0 or 1.
         tokens: True if inputs are windows of tokens, numbers below `classes`, which only a language model can read.
         arguments: The several inputs of an example, which stand side by side in a row of x; empty if it has one.
         description: The names of inputs and classes, and the reader's notes. No hash contains them.
@@ -197,7 +198,7 @@ class DataSet:
     @property
     def targets(self) -> Targets:
         """Return the kind of the labels: classes, soft, numbers or positions."""
-        if self.criterion in ("mean_squared_error", BINARY):
+        if self.criterion in (*REGRESSIONS, BINARY):
             return "numbers"
         return "classes" if self.train.y.ndim == 1 else "soft" if self.train.y.dtype.kind == "f" else "positions"
 

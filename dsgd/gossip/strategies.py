@@ -88,7 +88,7 @@ class Adaptive:
             raise bad_value("least", self.least, "a number in [0, 1], a fraction")
 
     def plan(self, at: When) -> Plan:
-        if at.step < self.start:
+        if at.step < self.start or not at.lr_max:
             return ONCE
         return Plan(share=1 - (1 - self.least) * (1 - (at.lr / at.lr_max) ** self.power))
 

@@ -18,6 +18,7 @@ from dsgd.ensemble.kernels.module_copies import is_standard
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
+from dsgd.metrics.numerics.convex_problem import ConvexProblem
 from dsgd.metrics.peers import ALONE, Peers, collective_property
 from dsgd.metrics.step_rule import StepRule
 
@@ -119,6 +120,7 @@ class Snapshot:
         validation: The validation examples, if the data have some.
         validation_shards: The indices of each replica's own ones; None if they have none.
         first_statistics: Give the mean model the first replica's running statistics, in place of their mean.
+        problem: The function that the run minimizes, for the metric `optimum`.
     """
 
     step: int
@@ -146,6 +148,7 @@ class Snapshot:
     validation: Split | None = None
     validation_shards: tuple[Tensor, ...] | None = None
     first_statistics: bool = field(default=False, kw_only=True)
+    problem: ConvexProblem | None = field(default=None, kw_only=True, repr=False)
 
     @property
     def all_shards(self) -> tuple[Tensor, ...] | None:

@@ -1,10 +1,13 @@
-"""Softmax regression: one linear layer, whose cross-entropy is convex."""
+"""Linear, logistic and softmax regression: one linear layer, whose squared error and cross-entropy are convex."""
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, ClassVar, Literal
+
+from dsgd.declarations import LATER_FIELD
+from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
     from torch import nn
@@ -12,16 +15,37 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Linear:
-    """Softmax regression: one linear layer W x + b on the flattened input, with a convex loss."""
+    """Linear, logistic or softmax regression: one linear layer W x + b on the flattened input, with a convex loss.
+
+    - `bias`: add b
+    - `init`: the initial weights: random, as torch draws them, or zeros
+    - `outputs`: 1 gives two classes a single logit, with the logistic loss; by default each class has an output
+    """
 
     reads_tokens: ClassVar[bool] = False
+
+    bias: bool = field(default=True, kw_only=True, metadata=LATER_FIELD)
+    init: Literal["random", "zeros"] = field(default="random", kw_only=True, metadata=LATER_FIELD)
+    outputs: Literal[1] | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
+
+    def __post_init__(self) -> None:
+        if type(self) is not Linear:  # a subclass may have these names for something else
+            return
+        if self.init not in ("random", "zeros"):
+            raise bad_value("init", self.init, "one of random, zeros")
+        if self.outputs not in (1, None):
+            raise bad_value("outputs", self.outputs, "1 for two classes, or None for an output per class")
 
     @property
     def smooth(self) -> bool:
         return True
 
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
-        """Build a module from inputs (batch, *shape) to logits (batch, classes)."""
+        """Build a module from inputs (batch, *shape) to logits (batch, classes), or to one logit (batch, 1)."""
         from torch import nn
 
-        return nn.Sequential(nn.Flatten(), nn.Linear(math.prod(shape), classes))
+        layer = nn.Linear(math.prod(shape), 1 if self.outputs == 1 else classes, bias=self.bias)
+        if self.init == "zeros":
+            for leaf in layer.parameters():
+                nn.init.zeros_(leaf)
+        return nn.Sequential(nn.Flatten(), layer)

@@ -25,14 +25,17 @@ WHOSE = {"_mean_model": "mean model", "_replicas_mean": "replicas", "_replicas":
 WORST = "_replicas_worst"  # the end of a band that starts at the replicas' mean
 BOUNDS = ("_lo", "_hi")
 OF_TWINS = {"distance": "distance_to_the_mean_model"}  # quantities of twins whose columns say less
+ERRORS = ("distance_to_optimum", "suboptimality")  # whose axis is logarithmic, whatever their range
 MAIN = (
     "perplexity",  # only a language model has it, and is judged by it
+    *ERRORS,
     *("test_accuracy", "test_loss", "test_sample_accuracy", "running_loss", "train_accuracy", "train_loss"),
     *("consensus_distance", *OF_TWINS.values(), "lr"),
 )
 # Parts of columns' names that have other words in the field; all else is shown as it is, without underscores.
 IN_THE_FIELD = {
     "lr": "learning rate",
+    "distance_to_optimum": "squared distance to the optimum",
     "trace_xi": "Tr Xi",
     "half_trace_h_xi": "tr(H Xi) / 2",
     "xi_in_top": "share of Xi along top eigenvectors",
@@ -281,5 +284,6 @@ def is_wide(quantity: str, curves: Sequence[Series]) -> bool:
     """True if a logarithmic axis suits the values: none is negative, and their range is wide."""
     shown = [value for curve in curves for value in curve.y if value is not None]
     positive = [value for value in shown if value > 0]
-    wide = bool(positive) and min(shown) >= 0 and max(positive) >= SPAN * min(positive)
+    span = 1 if quantity.startswith(ERRORS) else SPAN
+    wide = bool(positive) and min(shown) >= 0 and max(positive) >= span * min(positive)
     return wide and not LINEAR.search(quantity)

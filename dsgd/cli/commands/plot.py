@@ -39,7 +39,7 @@ def plot(
         typer.Option(
             "--x",
             metavar="NAME",
-            help="step (default), epoch, round, bytes, seconds, another column, or a setting such as n.",
+            help="step (default), epoch, round, bytes, seconds, another column, a setting such as n, or spectral_gap.",
         ),
     ] = None,
     width: Annotated[

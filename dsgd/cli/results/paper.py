@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.cli.drawing import create_folder
 from dsgd.cli.results.option_errors import naming_network, told_as
 from dsgd.errors import InputError, KnobError
+from dsgd.quantities import SPECTRAL_GAP
 from dsgd.reports.math_labels import with_math
 from dsgd.reports.selection import selection_notes
 from dsgd.study.analysis.arms import arms_of, texts_of
@@ -60,7 +61,7 @@ def plotted(
     found = reading.results(states := (*RESULTS, *UNFINISHED))._differing_in(named)
     # An unfinished run has no final value to plot against a setting, and no record of its traffic for a network.
     against_setting = setting_on_x(found, x)
-    if networks or against_setting:
+    if networks or against_setting or x == SPECTRAL_GAP:
         found = reading.results(states := RESULTS)._differing_in(named)
     elif unfinished := len(reading.used(UNFINISHED)):
         warnings.warn(f"{unfinished} of {len(found)} runs are unfinished; the figure shows them so far", stacklevel=1)

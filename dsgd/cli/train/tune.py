@@ -29,6 +29,7 @@ from dsgd.storage.safe_yaml import to_text
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import read_requests, refuse_foreign
 from dsgd.study.sweeps import StudyError
+from dsgd.study.sweeps.convex_runs import names_optimum
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.search import Search, has_setting
 from dsgd.study.sweeps.tuning import RATES, Choice
@@ -200,9 +201,8 @@ def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Sco
     text = f"{_held_out_note(job.validation)}\n\n{output.columns(table)}\n\n{trials_note(trials, pooled)}"
     text = output.with_warnings(text, said)
     if commands := [row["command"] for row in rows if row["command"]]:
-        text += (
-            "\n\nTo train the best values on all training examples with new seeds, and compare them on the test set:\n"
-        )
+        purpose = "" if names_optimum(metric) else ", and compare them on the test set"
+        text += f"\n\nTo train the best values on all training examples with new seeds{purpose}:\n"
         text += "\n".join([*commands, f"dsgd report {argument(folder)}"])
     summary = {"folder": str(folder), "setting": job.setting, "metric": metric, "validation": job.validation}
     details = {"table": rows, "unsupported": job.unsupported, "warnings": said, "pooled": pooled}

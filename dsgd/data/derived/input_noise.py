@@ -12,6 +12,7 @@ from dsgd.data.changes import Versions, versions_of
 from dsgd.data.derived.inner_splits import rule_key
 from dsgd.data.examples import DataSet, DataSource, Inputs, InputTraits
 from dsgd.declarations import declared
+from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value
 
@@ -47,7 +48,7 @@ class InputNoise:
 def _load(spec: InputNoise, versions: Versions, rule: object) -> DataSet:
     """Add the noise; `versions` keeps the data of a changed file from being taken out of the cache."""
     whole = spec.source.load()
-    if whole.criterion not in ("cross_entropy", "mean_squared_error", "binary_cross_entropy"):
+    if whole.criterion not in ("cross_entropy", BINARY, *REGRESSIONS):
         raise bad_value("source", type(spec.source).__name__, "data with inputs")
     if whole.tokens or any(argument.kind != "float" for argument in whole.arguments):
         raise KnobError("source", "got tokens; expected inputs that are numbers, to which noise can be added")

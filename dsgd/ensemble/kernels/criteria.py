@@ -23,6 +23,9 @@ VECTOR = 16  # numbers that a CPU takes at once
 IGNORED = -100  # the label of a position that does not count, as in torch
 OF_MODEL = "of_model"  # the criterion of a module that returns its own loss (`model_loss`)
 BINARY = "binary_cross_entropy"  # the criterion of numbers that are 0 or 1, each with a logit
+HALF_SQUARED = "half_squared_error"
+REGRESSIONS = ("mean_squared_error", HALF_SQUARED)  # the criteria of any numbers
+QUADRATIC = (*REGRESSIONS, "squared_error", "signed_squared_error")
 
 
 @dataclass(frozen=True)
@@ -89,6 +92,7 @@ CRITERIA: dict[str, Criterion] = {
     "squared_error": squared_error,
     "signed_squared_error": lambda outputs, y: (outputs[..., 0] - signs(y, outputs)).square(),
     "mean_squared_error": mean_squared_error,
+    HALF_SQUARED: lambda outputs, y: mean_squared_error(outputs, y) / 2,
     "output": lambda outputs, y: outputs,
 }
 

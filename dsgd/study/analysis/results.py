@@ -20,7 +20,7 @@ from dsgd.diagnosis import Symptom, diagnose_folder, is_judged_folder, with_unju
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, UserError
 from dsgd.glossary import attribute_hint
-from dsgd.quantities import FULL_EPSILON
+from dsgd.quantities import FULL_EPSILON, SPECTRAL_GAP
 from dsgd.reports.display import element
 from dsgd.reports.figures import Figure
 from dsgd.reports.math_labels import with_math
@@ -223,11 +223,15 @@ class Results(Mapping[Key, History]):
         asked = {name for option in options for name in listed(resolved(keys.values(), option))}
         if len({*keys.values()}) < len(keys) or asked - {name for key in keys.values() for name in settings_of(key)}:
             return self
+        return self._rekeyed(keys, self._fallback and self._fallback._released())
+
+    def _rekeyed(self, keys: Mapping[Key, Key], fallback: Results | None = None) -> Results:
+        """Return the runs with these new keys for the old ones."""
 
         def rekeyed(values: Mapping[Key, Made]) -> dict[Key, Made]:
             return {keys[key]: value for key, value in values.items() if key in keys}
 
-        results = self._with(rekeyed(self), self._fallback and self._fallback._released())
+        results = self._with(rekeyed(self), fallback)
         results._recorded, results._networks = rekeyed(self._recorded), rekeyed(self._networks)
         return results
 
@@ -281,10 +285,19 @@ class Results(Mapping[Key, History]):
             check_epsilon_known(columns, self._selections().values())
             self._warn_of_epsilon(*columns)
             return self._deriving(*columns)
+        if x == SPECTRAL_GAP and not self._has(x):
+            return self._with_gaps()._for_plot(columns, x) if self else self
         for name in (*columns, x):
             if is_derived(str(name)) and not any(name in row for rows in self.values() for row in rows):
                 raise InputError(f"got {name!r}, one value per run; expected it against a setting such as n")
         return self
+
+    def _with_gaps(self) -> Results:
+        """Return the runs with the spectral gap of their topology as one more setting."""
+        from dsgd.study.analysis.gaps import gaps_of
+
+        gaps = gaps_of(self, self._recorded)
+        return self._rekeyed({key: key.extended(SPECTRAL_GAP, gap) for key, gap in gaps.items()})
 
     def _symptoms(self) -> dict[Key, list[Symptom]]:
         runs = [(rows, self._recorded.get(key, (None,))[0]) for key, rows in self.items()]
@@ -607,8 +620,9 @@ class Results(Mapping[Key, History]):
         Args:
             columns: The metrics, one panel each; by default the averaged model's test accuracy. A per-node metric, such
                 as "replica_test_accuracies", shows the nodes' mean and range; `hue="node"` shows each node.
-            x: The x-axis: "step", "epoch", "round", "bytes", "seconds", another column, or a setting such as "n".
-                Seconds are simulated wall-clock time, from `on` or the runs' `network`. Each network gets a panel.
+            x: The x-axis: "step", "epoch", "round", "bytes", "seconds", another column, a setting such as "n", or the
+                topology's "spectral_gap". Seconds are simulated wall-clock time, from `on` or the runs' `network`. Each
+                network gets a panel.
             out: A PDF, SVG or PNG file to write.
             width: The figure's width in inches. The default is 3.25, one column of many papers, or 6.75 with `col` or
                 several networks.

@@ -20,7 +20,7 @@ from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.names import with_names
 from dsgd.study.equivalence.rivals import centralized_run, steps_by_plain_sgd, twin_is_centralized
 from dsgd.training.constraints.baseline import why_no_baseline
-from dsgd.training.recipe.learning_rates import LearningRate, Warmup
+from dsgd.training.recipe.learning_rates import LearningRate, Warmup, without_warmup
 from dsgd.training.recipe.lr_scaling import LrScaling, ScaledSchedule
 from dsgd.training.run import FULL, Run, twin_names
 from dsgd.training.settings.run_fields import stopping_rule
@@ -82,6 +82,8 @@ class Plan:
             raise bad_value("rate", self.rate, "fixed, scaled or sqrt")
         if self.run.topology.n < 2:
             raise bad_value("topology.n", self.run.n, "at least 2: a single replica is centralized training")
+        if getattr(without_warmup(self.run.learning_rate), "lr", None) == 0:
+            raise bad_value("lr", 0, "a number greater than 0: pure gossip trains no model to compare")
         if isinstance(self.run.scheme, Centralized):
             knob = "gradient" if declared(GradientTraits, self.run.gradient).centralized else "algorithm"
             raise KnobError(knob, "got centralized training; expected replicas that gossip: dsgd adds the twins")

@@ -43,8 +43,8 @@ class Criterion:
     target: Target | None = None
     cost: str = ""
 
-    def choice(self, runs: Results, room: int, setting: str = "lr") -> Choice:
-        """Choose among the runs of one arm; `room` learning rates may still be added."""
+    def choice(self, runs: Results, room: int, setting: str = "lr", noisy: bool = True) -> Choice:
+        """Choose among the runs of one arm; `room` learning rates may still be added. `choose_rate` has `noisy`."""
         failed = None
         if function := self.function:
             scores, worst = scores_of(runs, lambda rows: _signed(self.sign, function(rows)), setting), -math.inf
@@ -57,7 +57,7 @@ class Criterion:
         else:
             scores, worst = _last_scores(runs, self.name, self.sign, setting)
         if setting in RATES:
-            return choose_rate(scores, worst, room, failed=failed)
+            return choose_rate(scores, worst, room, failed=failed, noisy=noisy)
         # Other settings need not grow unstable as they rise: only divergence fails, and it bars no neighbour.
         means = choose_rate(scores, worst).means
         failed = tuple(value for value in means if None in scores[value])

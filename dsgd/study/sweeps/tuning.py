@@ -77,7 +77,13 @@ class Choice:
 
 
 def choose_rate(
-    scores: Scores, untrained: float, room: int = 0, margin: bool = True, failed: tuple[float, ...] | None = None
+    scores: Scores,
+    untrained: float,
+    room: int = 0,
+    margin: bool = True,
+    failed: tuple[float, ...] | None = None,
+    *,
+    noisy: bool = True,
 ) -> Choice:
     """Choose the rate with the highest mean score that has no failed neighbour; of equal ones the lowest.
 
@@ -91,12 +97,15 @@ def choose_rate(
         room: The number of rates that may still be added. With 0 none is wanted.
         margin: False takes the highest mean, whatever failed. A single rate is always taken.
         failed: The rates that have failed, if another measurement than the scores decides that.
+        noisy: False for runs without random steps, whose stable rates stay stable. Then a failure bars no neighbour.
     """
     rates = sorted(scores)
     means = {rate: fmean(untrained if one is None else one for one in scores[rate]) for rate in rates}
     failed = _failed(scores, means, untrained) if failed is None else failed
     avoided = failed if margin and len(rates) > 1 else ()
-    barred = {near for i, rate in enumerate(rates) if rate in avoided for near in rates[max(0, i - 1) : i + 2]}
+    barred = {*avoided}
+    if noisy:
+        barred = {near for i, rate in enumerate(rates) if rate in avoided for near in rates[max(0, i - 1) : i + 2]}
     best = max((rate for rate in rates if rate not in barred), key=means.__getitem__, default=None)
     return Choice(best, means, failed, _wanted(means, failed, best) if room > 0 and len(rates) > 1 else None)
 

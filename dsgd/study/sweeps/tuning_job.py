@@ -16,10 +16,12 @@ from dsgd.data.derived.held_out import HeldOutRows, HeldOutSplit
 from dsgd.data.files.table_examples import Rows
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy
+from dsgd.quantities import DISTANCE
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
 from dsgd.study.analysis.results import Key, Results, grid
+from dsgd.study.sweeps.convex_runs import has_random_steps, measures_optimum, names_optimum
 from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
 from dsgd.study.sweeps.described_runs import describe_runs, restore_key, restore_runs
 from dsgd.study.sweeps.jobs import Trainer
@@ -83,8 +85,18 @@ class TuningJob:
             raise bad_value("widen", self.widen, "a whole number, at least 0")
         if self.validation is not None:
             _check_validation(self.validation)
+        if not self.validation:
+            self._take_defaults_of_optimum()
         if self.validation == 0:
             check_score(self.maximize, self.minimize)
+
+    def _take_defaults_of_optimum(self) -> None:
+        """Score runs that measure `optimum` by their final error. Hold nothing out, since that changes the optimum."""
+        score = self.maximize or self.minimize
+        if isinstance(score, str) and not names_optimum(score):
+            return
+        if measures_optimum(next(self.samples(), None)):
+            vars(self).update(validation=0, minimize=self.minimize if score else DISTANCE)
 
     @property
     def search(self) -> Search:
@@ -156,10 +168,17 @@ class TuningJob:
         if criterion.is_missing(runs):
             got = f"got {criterion.name}, which {self.search.arm_of(line)} does not measure"
             raise KnobError("maximize" if self.maximize else "minimize", f"{got}; expected a score of all methods")
-        choice = criterion.choice(runs, room, setting)
+        choice = criterion.choice(runs, room, setting, self._is_noisy(runs, criterion))
         if room and setting not in RATES:
             return replace(choice, wanted=self._next_value(line, choice))
         return choice
+
+    def _is_noisy(self, runs: Results, criterion: Criterion) -> bool:
+        """Return False if the score is a column of `optimum`, and no run has random steps."""
+        if not names_optimum(criterion.name):
+            return True
+        made = (self.make(**dict(key.settings)) for key in runs)
+        return any(has_random_steps(run) or not measures_optimum(run) for run in made)
 
     def _next_value(self, line: Key, choice: Choice) -> float | None:
         """Return a value that the runs support beyond the end of the grid, if the best one lies there."""

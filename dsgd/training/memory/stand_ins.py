@@ -24,6 +24,7 @@ from dsgd.gradients import Plain
 from dsgd.introspection.purity import is_pure
 from dsgd.metrics import Explained, Metric, StabilityEdge
 from dsgd.metrics.module_function import ModuleFunction
+from dsgd.metrics.optimum import Optimum
 from dsgd.metrics.peers import by_workers
 from dsgd.models.model import is_users
 from dsgd.models.own import Own, own_model
@@ -103,7 +104,7 @@ def small_run(run: Run, layout: Layout, frozen: int, buffers: int, normalizes: b
 
 def is_tried(metric: Metric) -> bool:
     """True for the metrics that the miniature measures: those that workers share, and those of the equivalence."""
-    ours = is_built_in(type(metric)) and not isinstance(metric, ModuleFunction)
+    ours = is_built_in(type(metric)) and not isinstance(metric, ModuleFunction | Optimum)  # it needs the real model
     return ours and (by_workers(metric) or isinstance(metric, Explained | StabilityEdge))
 
 

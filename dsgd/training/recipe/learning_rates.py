@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import Any, Protocol
 
 from dsgd.declarations import declared
-from dsgd.errors import InputError, bad_value
+from dsgd.errors import InputError, bad_value, check_least
 from dsgd.training.recipe.torch_scheduler import TorchScheduler
 from topologies.arguments import about
 
@@ -107,13 +107,13 @@ class Constant:
 
     Like any schedule it also takes a linear warm-up, by `warmup` or `warmup_epochs`, and `floor`.
 
-    - `lr`: the learning rate
+    - `lr`: the learning rate; 0 gives pure gossip
     """
 
     lr: float = 0.1
 
     def __post_init__(self) -> None:
-        _positive(self.lr)
+        check_least(self, lr=0)
 
     def at(self, step: int, steps: int) -> float:
         return self.lr

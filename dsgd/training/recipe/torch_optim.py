@@ -103,6 +103,18 @@ class OwnOptimizer:
         return _stepped_with(self.create, grads, memory, p, lr, put)
 
 
+def sgd_options(optimizer: object) -> Mapping[str, Any] | None:
+    """Return the arguments of torch's SGD, given by its name, its class or a `partial`; None for other optimizers."""
+    import torch
+
+    if type(optimizer) is TorchOptimizer and optimizer.kind.lower() == "sgd":
+        return optimizer.options
+    if type(optimizer) is not OwnOptimizer:
+        return None
+    create = optimizer.create if isinstance(optimizer.create, partial) else partial(optimizer.create)
+    return create.keywords if create.func is torch.optim.SGD else None
+
+
 def subclass(module: ModuleType, base: type[Any], name: str) -> Create:
     """Return the module's public subclass of `base` with this name, in any letter case. Nothing else can be named."""
     public = {key: one for key, one in vars(module).items() if isinstance(one, type) and not key.startswith("_")}

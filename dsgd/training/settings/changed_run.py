@@ -29,12 +29,12 @@ from dsgd.training.recipe.torch_scheduler import OwnScheduler
 from dsgd.training.settings.changed_topology import change_topology
 from dsgd.training.settings.choices import spec_of
 from dsgd.training.settings.dotted_keys import with_value
-from dsgd.training.settings.length import ALTERNATIVES, COPIED, METRICS_BY_EPOCHS, counts_interval
+from dsgd.training.settings.length import ALTERNATIVES, COPIED, counts_interval
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate, with_optimizers_rate
 from dsgd.training.settings.parameters import as_mapping, change_part, parameters_of, without
 from dsgd.training.settings.parts import PLAIN, part
 from dsgd.training.settings.registry import KINDS, name_of
-from dsgd.training.settings.run_fields import LISTS, read_fields, read_task, with_short_form
+from dsgd.training.settings.run_fields import LISTS, default_metrics, read_fields, read_task, with_short_form
 from dsgd.training.settings.run_subclasses import is_namesake
 from dsgd.training.settings.user_arguments import BoundData
 from dsgd.training.settings.user_objects import object_name, plain_containers, with_user_objects
@@ -72,7 +72,7 @@ def chosen_fields(run: Any) -> dict[str, Any]:
     chosen = {f.name: getattr(run, f.name) for f in fields(run) if f.init and f.name not in filled}
     functions = tuple(metric for metric in run.metrics if isinstance(metric, ModuleFunction))
     if functions and COPIED in vars(run):
-        defaults = METRICS_BY_EPOCHS if counts_interval(run) else type(run).metrics
+        defaults = default_metrics(type(run), run.task, counts_interval(run))
         if run.metrics == (*defaults, *functions):
             chosen["metrics"] = functions
     return chosen

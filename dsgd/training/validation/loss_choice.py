@@ -6,9 +6,10 @@ import warnings
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels.criteria import BINARY, threshold_of
+from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS, threshold_of
 from dsgd.ensemble.kernels.outputs import Activation, ModelOutputs
-from dsgd.errors import KnobError
+from dsgd.errors import KnobError, bad_value
+from dsgd.models import Linear
 from dsgd.models.model import is_users
 from dsgd.training.recipe.batch_loss import per_example
 from dsgd.training.recipe.losses import (
@@ -56,9 +57,20 @@ def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | N
     return fitting_loss(run, data)
 
 
+def _outputs_of(run: Run, data: DataSet) -> ModelOutputs:
+    """Return what a trial has found of a user's module. dsgd's models return logits."""
+    has_one_output = type(run.model) is Linear and run.model.outputs == 1
+    if not has_one_output or data.outputs == 1:
+        return run.checks.outputs or ModelOutputs()
+    if data.targets != "classes" or not data.is_binary:
+        wanted = f"it only for two classes or one number; the task needs {data.outputs} outputs"
+        raise bad_value("model.outputs", 1, wanted)
+    return ModelOutputs(single=True)
+
+
 def fitting_loss(run: Run, data: DataSet) -> Loss:
     """Return the run's loss for the outputs that its trial has found; before a trial, for logits."""
-    outputs = run.checks.outputs or ModelOutputs()
+    outputs = _outputs_of(run, data)
     loss = run.loss
     if create := getattr(loss, "__dsgd_loss__", None):  # of --loss
         loss = create()
@@ -77,7 +89,7 @@ def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:
     """Return the model's last activation, if dsgd has to undo it to get logits for this loss."""
     if not isinstance(loss, CrossEntropy | BinaryCrossEntropy) or loss.outputs == "logits":
         return ""
-    per_class = data.targets in ("classes", "positions") and not (run.checks.outputs or ModelOutputs()).single
+    per_class = data.targets in ("classes", "positions") and not _outputs_of(run, data).single
     if isinstance(loss, CrossEntropy) or per_class:
         return "softmax" if loss.outputs == "probabilities" else ""  # log-probabilities are logits already
     return "sigmoid" if loss.outputs == "probabilities" else "log_sigmoid"
@@ -85,7 +97,7 @@ def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:
 
 def call_for(run: Run, data: DataSet, module: nn.Module, loss: Loss) -> Call:
     """Return the way to call the module, so that its outputs reach the chosen loss in the form that it takes."""
-    outputs = run.checks.outputs or ModelOutputs()
+    outputs = _outputs_of(run, data)
     call = data.call(module, threshold_of(criterion(loss, data)))
     layout = replace(call.layout, activation=activation_of(run, data, loss))
     return replace(call, tokens=call.tokens or outputs.tokens, item=outputs.item, layout=layout)
@@ -93,13 +105,13 @@ def call_for(run: Run, data: DataSet, module: nn.Module, loss: Loss) -> Call:
 
 def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
     """Warn if the chosen loss takes other outputs than the model returns. Raise KnobError if it cannot be computed."""
-    outputs = run.checks.outputs or ModelOutputs()
+    outputs = _outputs_of(run, data)
     if isinstance(loss, CrossEntropy | BinaryCrossEntropy) and loss.outputs not in ("logits", outputs.kind):
         got = f"{loss.outputs} for a model that returns {WORDS[outputs.kind]}"
         raise KnobError("loss.outputs", f"got {got}; expected loss.outputs=auto")
     if outputs.item is not None:
         _warn(f"model: got several outputs; dsgd trains on item {outputs.item!r} alone, whose shape fits the labels")
-    if outputs.changes_in_evaluation and data.criterion != "mean_squared_error":
+    if outputs.changes_in_evaluation and data.criterion not in REGRESSIONS:
         _warn(
             "model: got logits in training mode and probabilities in evaluation mode, so dsgd cannot choose one loss "
             "for both, and its evaluations are wrong; return logits in both modes"

@@ -20,6 +20,7 @@ from dsgd.introspection.user_frames import place_of
 from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.module_function import ModuleFunction
+from dsgd.metrics.optimum import Optimum
 from dsgd.models import MODELS
 from dsgd.training.engine.evaluation.linear_stability import step_rule
 from dsgd.training.engine.evaluation.measuring import columns_of, snapshot_here
@@ -51,7 +52,7 @@ def untried(run: Run, at_start: Sequence[Metric]) -> list[int]:
         if any(metric is one for one in at_start) and not isinstance(metric, IDLE_AT_START):
             continue
         if is_built_in(type(metric)):
-            needed = not tested
+            needed = not tested or isinstance(metric, Optimum)  # whose problem may have no minimum
         else:  # gauges come from a step
             needed = _has_own_trial(metric) or (is_pure(metric) and not declared(MetricTraits, metric).reads_gauges)
         if needed:

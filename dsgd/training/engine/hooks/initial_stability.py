@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.ensemble.gpu_errors import is_fatal
@@ -23,7 +22,7 @@ from dsgd.metrics.step_rule import StepRule
 from dsgd.training import modifiers
 from dsgd.training.modifiers import Keeps
 from dsgd.training.recipe.optimizers import Grouped, Optimizer, Sgd
-from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
+from dsgd.training.recipe.torch_optim import sgd_options
 from dsgd.training.spec import clips_mean
 
 if TYPE_CHECKING:
@@ -135,16 +134,9 @@ def _group_of(optimizer: Optimizer, name: str) -> tuple[Optimizer, float]:
 
 def _as_sgd(optimizer: Optimizer) -> Sgd | None:
     """Return the momentum of dsgd's or torch's SGD, as an `Sgd`; None for any other optimizer."""
-    import torch
-
-    options: Any = None
     if type(optimizer) is Sgd:
         return optimizer
-    if type(optimizer) is TorchOptimizer and optimizer.kind.lower() == "sgd":
-        options = optimizer.options
-    elif type(optimizer) is OwnOptimizer:
-        create = optimizer.create if isinstance(optimizer.create, partial) else partial(optimizer.create)
-        options = create.keywords if create.func is torch.optim.SGD else None
+    options = sgd_options(optimizer)
     if options is None or options.get("dampening") or not 0 <= options.get("momentum", 0) < 1:
         return None
     sgd = Sgd(options.get("momentum", 0.0))

@@ -1,0 +1,164 @@
+"""State a run of a linear model as a convex problem, and measure parameters against its minimum."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from dsgd.ensemble.kernels.criteria import QUADRATIC
+from dsgd.ensemble.objective import Batch, Network
+from dsgd.ensemble.params import Layout, Params
+from dsgd.ensemble.rng import normal_rows
+from dsgd.errors import KnobError
+from dsgd.metrics.numerics.newton import UNRESOLVED, LinearLoss, minimize
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+COMPARED = 64  # examples on which the module must give the losses of a linear model
+NOT_LINEAR = (
+    "got optimum with a model that is not linear; expected model=linear, a module that computes W x + b, "
+    "or other metrics, such as metrics=accuracy"
+)
+
+
+def linear_names(layout: Layout, inputs: int) -> list[str]:
+    """Return the name of W, and that of b if there is one. Return none if the parameters have other shapes."""
+    names = sorted(layout.names, key=lambda name: (-layout.spans[name][1], name not in layout.weight_names))
+    weights, *others = (layout.spans[name][1] for name in names)
+    fits = inputs and not weights % inputs and others in ([], [weights // inputs])
+    return names if fits else []
+
+
+@dataclass(frozen=True, eq=False)
+class ConvexProblem:
+    """The function that a run minimizes: the mean of its honest nodes' training losses, plus weight decay.
+
+    Args:
+        network: The model and its loss.
+        x: The training inputs.
+        y: Their labels.
+        shards: The indices of each honest node's examples; None if all draw from the whole set.
+        weight_decay: The factor of |w|^2 / 2; None if the optimizer's is unknown, or no such term.
+        decays_bias: False if only the tensors with two or more axes decay.
+        obstacle: The setting by which the run minimizes something else; empty if it has none.
+    """
+
+    network: Network
+    x: Tensor
+    y: Tensor
+    shards: Sequence[Tensor] | None
+    weight_decay: float | None
+    decays_bias: bool = True
+    obstacle: str = ""
+    _minima: dict[float, Minimum] = field(default_factory=dict, init=False, repr=False)
+
+    def minimum(self, weight_decay: float | None = None) -> Minimum:
+        """Return the minimum, which is computed once. A given `weight_decay` replaces the optimizer's."""
+        if self.obstacle:
+            raise KnobError("metrics", f"got optimum with {self.obstacle}; expected one fixed loss for all nodes")
+        if weight_decay is None:
+            weight_decay = self.weight_decay
+        if weight_decay is None:
+            got = "optimum with an optimizer whose weight decay is unknown, or no term of the loss"
+            wanted = "optimizer=sgd, or that term's factor, as in metrics={name: optimum, weight_decay: 0}"
+            raise KnobError("metrics", f"got {got}; expected {wanted}")
+        if weight_decay not in self._minima:
+            self._minima[weight_decay] = self._solved(weight_decay)
+        return self._minima[weight_decay]
+
+    def _solved(self, weight_decay: float) -> Minimum:
+        import torch
+
+        layout, inputs = self.network.layout, math.prod(self.x.shape[1:])
+        names = linear_names(layout, inputs)
+        if not names:
+            raise KnobError("metrics", NOT_LINEAR)
+        outputs = layout.spans[names[0]][1] // inputs
+        # A bias is the weight of one more input, which is always 1.
+        numbered = torch.arange(layout.d, device=self.y.device)
+        places = torch.cat([layout.leaf(numbered, name).reshape(outputs, -1) for name in names], dim=1)
+        self._check_linear(places)
+
+        shares = self._shares()
+        used = shares.nonzero().flatten()
+        x, y = _with_ones(self.x[used], places), self.y[used]
+        decay = x.new_full((x.shape[1],), weight_decay)
+        if not self.decays_bias:
+            decay[inputs if names[0] in layout.weight_names else 0 :] = 0
+        is_quadratic = isinstance(self.network.criterion, str) and self.network.criterion in QUADRATIC
+        f = LinearLoss(x, shares[used], decay, lambda z: self._losses(z, y), outputs, is_quadratic)
+        return Minimum(f, places)
+
+    def _shares(self) -> Tensor:
+        """Return each example's weight (N,) in the mean over the nodes of their mean losses."""
+        import torch
+
+        shares = torch.zeros(len(self.y), dtype=torch.float64, device=self.y.device)
+        if self.shards is None:
+            return shares + 1 / len(self.y)
+        for shard in self.shards:
+            shares.index_add_(0, shard, shares.new_full(shard.shape, 1 / (len(shard) * len(self.shards))))
+        return shares
+
+    def _losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        network = self.network.widening
+        return network.criterion_of(network.call.layout.with_both_classes(outputs), y)
+
+    def _check_linear(self, places: Tensor) -> None:
+        """Raise KnobError unless the module has the losses of W x + b, at random weights with outputs of size 1."""
+        network = self.network
+        draws = network.verdict is not None and network.verdict.habits.random
+        has_state = network.statistics_layout.d or network.remembers
+        if draws or has_state or network.model_loss or network.targets == "positions":
+            raise KnobError("metrics", NOT_LINEAR)
+        x, y = self.x[:COMPARED], self.y[:COMPARED]
+        inputs = _with_ones(x, places)
+        row = normal_rows(x.new_empty(1, network.layout.d), [(0, 0)], "optimum")
+        row /= float((inputs @ row[0, places].double().T).square().mean().sqrt()) or 1.0
+        found = Batch(network.judging, x, y, shared=True).losses(Params(row, network.layout))[0]
+        expected = self._losses(inputs @ row[0, places].double().T, y)
+        if not found.double().allclose(expected, rtol=1e-4, atol=1e-4):
+            raise KnobError("metrics", NOT_LINEAR)
+
+
+def _with_ones(x: Tensor, places: Tensor) -> Tensor:
+    """Return flat inputs in float64, with a last column of ones if the model has a bias."""
+    from torch.nn.functional import pad
+
+    flat = x.reshape(len(x), -1).double()
+    return pad(flat, (0, places.shape[1] - flat.shape[1]), value=1.0)
+
+
+class Minimum:
+    """The minimum of f. `places` (outputs, inputs) has the index of each of its weights in a row of parameters."""
+
+    def __init__(self, f: LinearLoss, places: Tensor) -> None:
+        self.f, self.places = f, places
+        self.at, self.flat = minimize(f)
+        self.value = f(self.at.w)
+
+    @property
+    def ambiguity(self) -> str:
+        """Say why there are many minimizers, and what gives a single one; empty if the minimizer is unique."""
+        if self.flat.dependencies.shape[1]:
+            return "the inputs are linearly dependent; weight decay makes it unique"
+        if self.flat.shifts:
+            remedy = "model.outputs=1" if self.f.outputs == 2 else "weight decay on all parameters"
+            return f"the softmax ignores a shift of all logits; {remedy} makes it unique"
+        return ""
+
+    def errors(self, row: Tensor) -> tuple[float, float]:
+        """Return the squared distance of float64 parameters (d,) from the nearest minimizer, and f - f* there."""
+        w = row[self.places]
+        error = self.flat.removed_from(w - self.at.w)
+        distance = float(error.square().sum())
+        if self.f.quadratic and self.at.block is not None:
+            return distance, float((error @ self.at.block * error).sum()) / 2
+        suboptimality = self.f(w) - self.value
+        # A difference of losses ends in their rounding errors, where Taylor's formula is exact to many digits.
+        if suboptimality <= UNRESOLVED * abs(self.value):
+            suboptimality = float((self.at.times(error) * error).sum()) / 2
+        return distance, suboptimality

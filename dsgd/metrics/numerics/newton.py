@@ -1,0 +1,203 @@
+"""Minimize a convex loss of a linear model to rounding, by Newton's method with conjugate gradients.
+
+Source: Nocedal & Wright 2006, Numerical Optimization, algorithm 7.1. The preconditioner is the Hessian of one output's
+weights. With one output or a squared error it is exact, and a Newton step is one linear solve.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from dsgd.errors import KnobError
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+MOST_STEPS, MOST_PRODUCTS = 200, 1000
+MOST_FACTORED = 4096  # inputs; with more, the preconditioner is the Hessian's diagonal
+COLLINEAR = 1e-13  # an eigenvalue of the inputs' correlations, relative to the largest, that counts as 0
+# Decreases of the loss, relative to its value at 0: one that values cannot confirm, and one that ends the search
+UNRESOLVED, NEGLIGIBLE = 1e-10, 1e-14
+DECAY = "weight decay, as in optimizer.weight_decay=0.001"
+
+
+@dataclass(frozen=True, eq=False)
+class LinearLoss:
+    """The function f(w) = sum_j shares_j loss_j(w x_j) + sum(decay w^2) / 2 of weights w (outputs, inputs), in float64.
+
+    Args:
+        x: The inputs (N, inputs).
+        shares: The positive weight of each example (N,).
+        decay: The weight decay of each input's weights (inputs,).
+        losses: The function from outputs (N, outputs) to the examples' losses (N,).
+        outputs: The number of outputs.
+        quadratic: True if the loss is known to be a multiple of the squared error.
+    """
+
+    x: Tensor
+    shares: Tensor
+    decay: Tensor
+    losses: Callable[[Tensor], Tensor]
+    outputs: int
+    quadratic: bool
+
+    def __call__(self, w: Tensor) -> float:
+        return float(self.shares @ self.losses(self.x @ w.T) + (self.decay * w.square()).sum() / 2)
+
+
+class Expansion:
+    """The gradient and the Hessian of f at the weights w."""
+
+    def __init__(self, f: LinearLoss, w: Tensor) -> None:
+        import torch
+
+        self.f, self.w = f, w
+        with torch.enable_grad():
+            self._outputs = (f.x @ w.T).requires_grad_()
+            total = f.shares @ f.losses(self._outputs)
+            (self._slopes,) = torch.autograd.grad(total, self._outputs, create_graph=True)
+        self.gradient = self._slopes.detach().T @ f.x + f.decay * w
+
+    def by_outputs(self, change: Tensor) -> Tensor:
+        """Multiply a change of the outputs (N, outputs) by the second derivatives of the weighted losses."""
+        import torch
+
+        if not self._slopes.requires_grad:  # a piecewise linear loss
+            return torch.zeros_like(change)
+        return torch.autograd.grad(self._slopes, self._outputs, change, retain_graph=True, materialize_grads=True)[0]
+
+    def times(self, change: Tensor) -> Tensor:
+        """Multiply a change of the weights by the Hessian."""
+        return self.by_outputs(self.f.x @ change.T).T @ self.f.x + self.f.decay * change
+
+    @cached_property
+    def curvatures(self) -> Tensor:
+        """Return each example's second derivative (N,), averaged over the outputs. Refuse a negative one."""
+        total = self._outputs.new_zeros(len(self._outputs))
+        for output in range(self.f.outputs):
+            change = self._outputs.new_zeros(self._outputs.shape)
+            change[:, output] = 1
+            total += self.by_outputs(change)[:, output]
+        if total.min() < -UNRESOLVED * total.abs().max():
+            raise KnobError("metrics", "got optimum with a loss that is not convex; expected a convex loss")
+        # A preconditioner must be definite, also where a loss such as Huber's is linear.
+        return (total / self.f.outputs).maximum(NEGLIGIBLE * self.f.shares)
+
+    @cached_property
+    def block(self) -> Tensor | None:
+        """Return the Hessian (inputs, inputs) of one output's weights with these curvatures; None if it is large."""
+        x = self.f.x
+        return (x.T * self.curvatures) @ x + self.f.decay.diag() if x.shape[1] <= MOST_FACTORED else None
+
+    def preconditioner(self) -> Callable[[Tensor], Tensor]:
+        """Return an approximate product with the Hessian's inverse."""
+        import torch
+
+        if self.block is None:
+            diagonal = self.curvatures @ self.f.x.square() + self.f.decay
+            return lambda residual: residual / diagonal.where(diagonal > 0, 1.0)
+        diagonal = self.block.diagonal()
+        jitter = (COLLINEAR * len(diagonal) * diagonal).where(diagonal > 0, 1.0)  # for dependent inputs
+        factor = torch.linalg.cholesky(self.block + jitter.diag())
+        return lambda residual: torch.cholesky_solve(residual.T, factor).T
+
+
+class FlatDirections:
+    """The changes of the weights that leave f the same everywhere. Only weights without decay have any.
+
+    They come from linearly dependent inputs, and from a softmax, which ignores a shift of all its logits.
+    """
+
+    def __init__(self, at: Expansion) -> None:
+        import torch
+
+        f = at.f
+        self.undecayed = (f.decay == 0).nonzero().flatten()
+        if len(self.undecayed) > MOST_FACTORED:
+            got = f"optimum for {len(self.undecayed):,} inputs without decay"
+            raise KnobError("metrics", f"got {got}; expected at most {MOST_FACTORED:,}, or {DECAY}")
+        self.shifts, self.dependencies = False, f.x.new_zeros(len(self.undecayed), 0)
+        if not len(self.undecayed):
+            return
+        shifted = at.by_outputs(f.x.new_ones(len(f.x), f.outputs))
+        self.shifts = f.outputs > 1 and bool(shifted.abs().max() < UNRESOLVED * at.curvatures.max())
+
+        x = f.x[:, self.undecayed]
+        lengths = x.norm(dim=0)
+        lengths = lengths.where(lengths > 0, 1.0)
+        values, vectors = torch.linalg.eigh(x.T @ x / lengths.outer(lengths))
+        self.dependencies = torch.linalg.qr(vectors[:, values <= COLLINEAR * values.max()] / lengths[:, None]).Q
+
+    def removed_from(self, change: Tensor) -> Tensor:
+        """Return the part of a change of the weights that is orthogonal to all flat directions."""
+        if not self.shifts and not self.dependencies.shape[1]:
+            return change
+        part = change[:, self.undecayed]
+        part = part - part @ self.dependencies @ self.dependencies.T
+        if self.shifts:
+            part = part - part.mean(dim=0)
+        return change.index_copy(1, self.undecayed, part)
+
+
+def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
+    """Return the expansion at the shortest minimizer of f, and the directions in which other minimizers lie.
+
+    Raises:
+        KnobError: f has no minimum, is not convex, or is not smooth enough for Newton's method.
+    """
+    at = Expansion(f, f.x.new_zeros(f.outputs, f.x.shape[1]))
+    flat, size, previous = FlatDirections(at), abs(f(at.w)), math.inf
+    for _ in range(MOST_STEPS):
+        step = _newton_step(at, flat)
+        decrease = -float((at.gradient * step).sum())
+        if decrease <= NEGLIGIBLE * size:
+            # Near a minimum the steps vanish. On separable classes each still adds about 1 to some logit.
+            if len(flat.undecayed) and not f.quadratic and (f.x @ step.T).abs().max() > 0.25:
+                cause = "a loss that has no minimum, because a hyperplane separates a class or some of its examples"
+                raise KnobError("metrics", f"got optimum with {cause}; expected {DECAY}")
+            if not 0 < decrease < previous / 2:  # only rounding errors are left
+                return at, flat
+        length = _step_length(at, step, decrease) if decrease > UNRESOLVED * size else 1.0
+        if not length:
+            break
+        at, previous = Expansion(f, at.w + length * step), decrease
+    raise KnobError("metrics", "got optimum with a loss on which Newton's method fails; expected a smooth convex loss")
+
+
+def _newton_step(at: Expansion, flat: FlatDirections) -> Tensor:
+    """Solve H step = -gradient to a hundredth, by preconditioned conjugate gradients."""
+    inverse = at.preconditioner()
+
+    def preconditioned(residual: Tensor) -> Tensor:
+        return flat.removed_from(inverse(flat.removed_from(residual)))
+
+    step, residual = at.w.new_zeros(at.w.shape), -at.gradient
+    direction = preconditioned(residual)
+    error = initial = float((residual * direction).sum())
+    for count in range(MOST_PRODUCTS):
+        product = at.times(direction)
+        curvature = float((direction * product).sum())
+        if not curvature > 0:
+            return step if count else direction
+        step = step + error / curvature * direction
+        residual = residual - error / curvature * product
+        descent = preconditioned(residual)
+        previous, error = error, float((residual * descent).sum())
+        if error <= 1e-4 * initial:
+            break
+        direction = descent + error / previous * direction
+    return step
+
+
+def _step_length(at: Expansion, step: Tensor, decrease: float) -> float:
+    """Halve the length until f falls by a tenth of what its slope promises (Armijo's rule); 0 if it never does."""
+    value = at.f(at.w)
+    for halvings in range(80):
+        length = 0.5**halvings
+        if at.f(at.w + length * step) < value - 0.1 * length * decrease:
+            return length
+    return 0.0

@@ -1,0 +1,67 @@
+"""The errors that theory papers plot: the squared distance to the optimum, and the suboptimality."""
+
+from __future__ import annotations
+
+import math
+import warnings
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, ClassVar
+
+from dsgd.ensemble.modules.tensors import layout_of, trained
+from dsgd.errors import InputError, KnobError, check_least
+from dsgd.metrics.consensus import squared_distances
+from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.numerics.convex_problem import NOT_LINEAR, linear_names
+from dsgd.quantities import OPTIMUM_COLUMNS
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from dsgd.data.examples import DataSet
+
+
+@dataclass(frozen=True)
+class Optimum:
+    """Squared distance to the optimum x*, and suboptimality, for a linear model with a convex loss.
+
+    f is the mean of the nodes' training losses, plus weight decay. `distance_to_optimum_replicas_mean` is
+    (1/n) sum |w_j - x*|^2, `distance_to_optimum_mean_model` is |mean - x*|^2, and `suboptimality_mean_model` is
+    f(mean) - f(x*). Among several minimizers, x* is the nearest to the mean.
+
+    - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
+    - `weight_decay`: the factor of |w|^2 / 2 in f; by default that of the optimizer sgd
+    """
+
+    by_workers: ClassVar[bool] = True
+
+    every: int | None = None
+    weight_decay: float | None = None
+
+    def __post_init__(self) -> None:
+        check_every(self.every)
+        if self.weight_decay is not None:
+            check_least(self, weight_decay=0)
+
+    def check(self, data: DataSet, module: nn.Module) -> None:
+        """Raise ValueError if the parameters are not those of a linear model."""
+        if not linear_names(layout_of(trained(module)), math.prod(data.train.shape)):
+            raise InputError(NOT_LINEAR)
+
+    def __call__(self, snapshot: Snapshot) -> Values:
+        matrix, peers = snapshot.params.matrix.double(), snapshot.peers
+        mean = peers.mean(matrix)
+        consensus = float(peers.joined(squared_distances(matrix, mean)).mean())
+        if peers.rank:  # only the first worker has a history, and solves the problem
+            return {}
+        if snapshot.problem is None:
+            raise KnobError("metrics", "got optimum for a snapshot without a run; expected it in a run's metrics")
+        minimum = snapshot.problem.minimum(self.weight_decay)
+        is_first = snapshot.step == 0 or self.every == 0
+        if is_first and minimum.ambiguity:
+            warnings.warn(
+                f"metrics: optimum measures the distance to the nearest minimizer. It is not unique, because "
+                f"{minimum.ambiguity}",
+                stacklevel=1,
+            )
+        distance, suboptimality = minimum.errors(mean[0])
+        return dict(zip(OPTIMUM_COLUMNS, (distance + consensus, distance, suboptimality), strict=True))

@@ -1,0 +1,40 @@
+"""Find the spectral gap of each run's topology, so that a figure can have it on the x-axis."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from dsgd.errors import InputError
+from dsgd.recording.stored.opening import partial_run
+from dsgd.study.analysis.keys import Key
+from dsgd.training.run import Run
+from topologies import Schedule, schedule_facts, spectral_gap
+
+DIGITS = 10  # so that equal graphs have equal gaps
+
+
+def gaps_of(keys: Iterable[Key], recorded: Mapping[Key, tuple[Path, Run | None]]) -> dict[Key, float]:
+    """Return each run's gap per step, as `dsgd topology show` prints it. Raise InputError if one is unknown."""
+    gaps = {}
+    known: list[tuple[Schedule, float]] = []  # a custom schedule need not be hashable
+    for key in keys:
+        if key not in recorded:
+            raise InputError("got 'spectral_gap' for runs without folders; expected those of dsgd.sweep or load_runs")
+        folder, run = recorded[key]
+        topology = (run or partial_run(folder, ["topology"])).topology
+        gap = next((gap for other, gap in known if other == topology), None)
+        if gap is None:
+            gap = float(f"{_gap(topology):.{DIGITS}g}")
+            known.append((topology, gap))
+        gaps[key] = gap
+    return gaps
+
+
+def _gap(topology: Schedule) -> float:
+    if topology.period == 1:
+        return spectral_gap(topology(0).sparse())
+    kept: float | None = schedule_facts(topology)["spread_kept"]  # of the squared consensus distance
+    if kept is None:
+        raise InputError("got 'spectral_gap' for a time-varying topology whose rate is unknown; expected a setting")
+    return 1 - float(kept**0.5)

@@ -1,0 +1,50 @@
+"""Read from a run's settings which function it minimizes, for the metric `optimum`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dsgd.data.examples import InputTraits
+from dsgd.declarations import declared
+from dsgd.metrics.numerics.convex_problem import ConvexProblem
+from dsgd.training import modifiers
+from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
+from dsgd.training.recipe.torch_optim import sgd_options
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from dsgd.ensemble.objective import Network
+    from dsgd.metrics import Split
+    from dsgd.training.run import Run
+
+
+def problem_of(run: Run, network: Network, train: Split, shards: Sequence[Tensor] | None) -> ConvexProblem:
+    """Return the problem of a run, given the shards of all nodes. It is checked and solved only when it is measured."""
+    if shards is not None:
+        attackers = {*modifiers.excluded(run)}
+        shards = [shard for node, shard in enumerate(shards) if node not in attackers]
+    decays_bias = run.optimizer_traits.decay == "all"
+    return ConvexProblem(network, train.x, train.y, shards, _weight_decay(run), decays_bias, _obstacle(run))
+
+
+def _weight_decay(run: Run) -> float | None:
+    """Return the factor of |w|^2 / 2 that the optimizer adds to the loss. Decoupled weight decay adds no such term."""
+    optimizer = run.optimizer
+    if type(optimizer) is Sgd:
+        return optimizer.weight_decay
+    if isinstance(optimizer, AdamW | Lamb) and not optimizer.weight_decay:
+        return 0.0
+    options = sgd_options(optimizer)
+    return None if options is None else options.get("weight_decay", 0.0)
+
+
+def _obstacle(run: Run) -> str:
+    """Name the setting by which the nodes do not minimize the mean loss of fixed examples; else return ""."""
+    inputs = declared(InputTraits, run.task.data.load().train.x)
+    if run.augment or inputs.drawn or inputs.softens:
+        return "data augmentation"
+    if inputs.weights is not None:
+        return "a weighted sampler"
+    return "local_parameters" if run.local_parameters else ""

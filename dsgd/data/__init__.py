@@ -13,11 +13,11 @@ from dsgd.data.builtin.cifar10 import Cifar10
 from dsgd.data.builtin.cifar100 import Cifar100
 from dsgd.data.builtin.digits import Digits
 from dsgd.data.builtin.fashion_mnist import FashionMnist
-from dsgd.data.builtin.least_squares import LeastSquares as _LeastSquares
+from dsgd.data.builtin.least_squares import LeastSquares
 from dsgd.data.builtin.mnist import Mnist
 from dsgd.data.builtin.no_data import NoData
 from dsgd.data.builtin.river import River
-from dsgd.data.builtin.synthetic import Synthetic as _Synthetic
+from dsgd.data.builtin.synthetic import Synthetic
 from dsgd.data.builtin.text import Text
 from dsgd.data.builtin.xor import Xor
 from dsgd.data.columns import Columns
@@ -72,8 +72,8 @@ DATASETS: dict[str, type[DataSource]] = {
     "validated_on": ValidatedOn,
     "resized": Resized,
     "hugging_face": HuggingFace,
-    "least_squares": _LeastSquares,
-    "synthetic": _Synthetic,
+    "least_squares": LeastSquares,
+    "synthetic": Synthetic,
 }
 
 __all__ = [
@@ -108,6 +108,7 @@ __all__ = [
     "IndexLists",
     "InputNoise",
     "LabelNoise",
+    "LeastSquares",
     "Libsvm",
     "LongTail",
     "Mixup",
@@ -122,6 +123,7 @@ __all__ = [
     "River",
     "Sampler",
     "Shards",
+    "Synthetic",
     "Table",
     "Text",
     "Validated",

@@ -18,7 +18,7 @@ from dsgd.metrics.merging import Merging
 from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, Values
 from dsgd.metrics.numerics.equivalence import gradient_comparison
 from dsgd.metrics.numerics.hessian import Hessian, Spectrum, largest_ritz_value, top_eigenvalues, trace_samples
-from dsgd.metrics.optimum import Optimum as _Optimum
+from dsgd.metrics.optimum import Optimum
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.metrics.preconditioned import Preconditioned
 from dsgd.metrics.regulariser import Regulariser
@@ -54,7 +54,7 @@ METRICS: dict[str, type[Metric]] = {
     "regulariser": Regulariser,
     "spectrum": SpectralDensity,
     "head_curvature": HeadCurvature,
-    "optimum": _Optimum,
+    "optimum": Optimum,
 }
 
 __all__ = [
@@ -76,6 +76,7 @@ __all__ = [
     "Merging",
     "Metric",
     "MetricTraits",
+    "Optimum",
     "Perplexity",
     "Preconditioned",
     "Regulariser",

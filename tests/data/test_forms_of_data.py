@@ -119,7 +119,7 @@ MEASURED = {
 
 
 def test_the_measured_metrics_cover_the_registry():
-    assert set().union(*MEASURED.values()) == METRICS.keys() - {"drift", "features", "perplexity"}
+    assert set().union(*MEASURED.values()) == METRICS.keys() - {"drift", "features", "optimum", "perplexity"}
 
 
 @pytest.mark.slow

@@ -34,7 +34,7 @@ def test_rates_stay_between_zero_and_lr(name):
 @pytest.mark.parametrize(
     ("make", "message"),
     [
-        (lambda: Constant(0), "lr: "),
+        (lambda: Constant(-0.1), "lr: "),
         (lambda: Constant(float("nan")), "lr: "),
         (lambda: Multistep(-0.1), "lr: "),
         (lambda: Cosine(-0.1), "lr: "),

@@ -21,7 +21,7 @@ MOST_STEPS, MOST_PRODUCTS = 200, 1000
 MOST_FACTORED = 4096  # inputs; with more, the preconditioner is the Hessian's diagonal
 COLLINEAR = 1e-13  # an eigenvalue of the inputs' correlations, relative to the largest, that counts as 0
 # Decreases of the loss, relative to its value at 0: one that values cannot confirm, and one that ends the search
-UNRESOLVED, NEGLIGIBLE = 1e-10, 1e-14
+UNRESOLVED, NEGLIGIBLE = 1e-10, 1e-12
 DECAY = "weight decay, as in optimizer.weight_decay=0.001"
 
 
@@ -50,12 +50,12 @@ class LinearLoss:
 
 
 class Expansion:
-    """The gradient and the Hessian of f at the weights w."""
+    """The gradient and the Hessian of f at the weights w. `damping` is added to each loss's second derivatives."""
 
-    def __init__(self, f: LinearLoss, w: Tensor) -> None:
+    def __init__(self, f: LinearLoss, w: Tensor, damping: float = 0.0) -> None:
         import torch
 
-        self.f, self.w = f, w
+        self.f, self.w, self.damping = f, w, damping
         with torch.enable_grad():
             self._outputs = (f.x @ w.T).requires_grad_()
             total = f.shares @ f.losses(self._outputs)
@@ -66,9 +66,10 @@ class Expansion:
         """Multiply a change of the outputs (N, outputs) by the second derivatives of the weighted losses."""
         import torch
 
-        if not self._slopes.requires_grad:  # a piecewise linear loss
-            return torch.zeros_like(change)
-        return torch.autograd.grad(self._slopes, self._outputs, change, retain_graph=True, materialize_grads=True)[0]
+        product = self.damping * self.f.shares[:, None] * change
+        if self._slopes.requires_grad:  # else the loss is piecewise linear
+            product += torch.autograd.grad(self._slopes, self._outputs, change, True, materialize_grads=True)[0]
+        return product
 
     def times(self, change: Tensor) -> Tensor:
         """Multiply a change of the weights by the Hessian."""
@@ -154,17 +155,19 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
     for _ in range(MOST_STEPS):
         step = _newton_step(at, flat)
         decrease = -float((at.gradient * step).sum())
-        if decrease <= NEGLIGIBLE * size:
+        if decrease <= NEGLIGIBLE * size and not at.damping:
             # Near a minimum the steps vanish. On separable classes each still adds about 1 to some logit.
             if len(flat.undecayed) and not f.quadratic and (f.x @ step.T).abs().max() > 0.25:
                 cause = "a loss that has no minimum, because a hyperplane separates a class or some of its examples"
                 raise KnobError("metrics", f"got optimum with {cause}; expected {DECAY}")
             if not 0 < decrease < previous / 2:  # only rounding errors are left
                 return at, flat
-        length = _step_length(at, step, decrease) if decrease > UNRESOLVED * size else 1.0
-        if not length:
-            break
-        at, previous = Expansion(f, at.w + length * step), decrease
+        length = _step_length(at, step, decrease, NEGLIGIBLE * size)
+        # Where a loss such as Huber's is linear, steps are far too long. Damp them as Levenberg and Marquardt do.
+        damping = max(at.damping, NEGLIGIBLE) / length if length < 0.1 else at.damping / 4
+        if decrease <= NEGLIGIBLE * size:
+            damping = 0.0
+        at, previous = Expansion(f, at.w + length * step, damping), decrease
     raise KnobError("metrics", "got optimum with a loss on which Newton's method fails; expected a smooth convex loss")
 
 
@@ -193,11 +196,9 @@ def _newton_step(at: Expansion, flat: FlatDirections) -> Tensor:
     return step
 
 
-def _step_length(at: Expansion, step: Tensor, decrease: float) -> float:
-    """Halve the length until f falls by a tenth of what its slope promises (Armijo's rule); 0 if it never does."""
-    value = at.f(at.w)
-    for halvings in range(80):
-        length = 0.5**halvings
-        if at.f(at.w + length * step) < value - 0.1 * length * decrease:
-            return length
-    return 0.0
+def _step_length(at: Expansion, step: Tensor, decrease: float, rounding: float) -> float:
+    """Halve the length until f falls by a tenth of what its slope promises (Armijo's rule), or the step vanishes."""
+    value, length = at.f(at.w) + rounding, 1.0
+    while length > 1e-20 and not at.f(at.w + length * step) < value - 0.1 * length * decrease:
+        length /= 2
+    return length

@@ -15,6 +15,7 @@ from dsgd.training.settings.changed_topology import STATIC, topology_mapping
 from dsgd.training.settings.length import counts_interval
 from dsgd.training.settings.parameters import is_default, mapping_of, parameters_of, without
 from dsgd.training.settings.parts import PLAIN
+from dsgd.training.settings.task_defaults import task_defaults
 from dsgd.training.settings.user_arguments import BoundData
 from topologies.custom_graph import CustomGraph
 
@@ -31,7 +32,8 @@ def short_settings(run: Any) -> dict[str, str]:
     for name, value in chosen_fields(run).items():
         declaration = run.__dataclass_fields__[name]
         depends_on_length = name in ("measure_every", "metrics") and counts_interval(run)
-        if not declaration.repr or (is_default(value, declaration) and not depends_on_length):
+        has_other_default = depends_on_length or name in task_defaults(run.task)
+        if not declaration.repr or (is_default(value, declaration) and not has_other_default):
             continue
         if name == "task":
             keywords[name] = mapping_of(value.data)

@@ -1,0 +1,73 @@
+"""Runs that measure `optimum` are tuned by their error on all examples, and drawn as theory papers draw them."""
+
+import json
+import math
+
+import pytest
+
+import dsgd
+from dsgd.quantities import DISTANCE
+from dsgd.study.sweeps.convex_runs import has_random_steps
+
+pytestmark = pytest.mark.slow
+
+# With one Hessian of 1, a step multiplies the error by 1 - lr: the rate 1 is exact, and 1e9 overflows.
+RUN = dsgd.Run(task={"name": "least_squares", "condition": 1}, n=3, steps=40, measure_every=1)
+RATES = {"lr": [0.25, 0.5, 1, 1e9], "widen": 0}
+
+
+@pytest.mark.parametrize("score", [None, "suboptimality", "steps until distance_to_optimum <= 1e-6"])
+def test_without_noise_the_best_rate_wins_beside_a_diverged_one(tmp_path, score):
+    tuned = dsgd.tune(RUN, **RATES, minimize=score, out=tmp_path)
+    assert [run.lr for run in tuned.values()] == [1]
+    assert dsgd.load_runs(tmp_path / "tuning").result(lr=1).run.task == RUN.task  # nothing was held out
+
+
+def test_with_noise_the_rate_keeps_its_margin(tmp_path):
+    with pytest.warns(UserWarning, match="1 scores better, but a neighbouring learning rate failed"):
+        tuned = dsgd.tune(RUN.with_settings(gradient_noise=1e-20), **RATES, out=tmp_path)
+    assert [run.lr for run in tuned.values()] == [0.5]
+
+
+@pytest.mark.parametrize(
+    ("settings", "random"),
+    [
+        ({"topology": "one_peer_exponential", "local_steps": 2}, False),
+        ({"algorithm": {"name": "choco", "compressor": "top_k"}}, False),
+        ({"algorithm": {"name": "choco", "compressor": "qsgd"}}, True),
+        ({"topology": "random_matching"}, True),
+        ({"batch_size": 5}, True),
+        ({"links": {"name": "lossy", "probability": 0.1}}, True),
+    ],
+    ids=str,
+)
+def test_steps_are_random_by_their_settings(settings, random):
+    assert has_random_steps(RUN.with_settings(**settings)) == random
+
+
+def test_the_command_tunes_by_the_final_error(dsgd_command):
+    words = "tune task=least_squares task.condition=1 n=3 steps=40 lr=0.25,0.5,1,1e9 --widen 0 --json"
+    found = json.loads(dsgd_command(*words.split())[1])
+    assert (found["metric"], found["validation"], found["table"][0]["best"]) == (DISTANCE, 0, 1)
+
+
+def test_errors_are_drawn_on_a_logarithmic_axis_down_to_rounding():
+    history = dsgd.train(RUN.with_settings(lr=0.7))
+    (axes,) = history.plot().axes
+    assert axes.get_yscale() == "log"
+    assert axes.get_ylim()[0] < 1e-28
+    assert dsgd.train(RUN.with_settings(steps=1)).plot("suboptimality").axes[0].get_yscale() == "log"
+
+
+def test_the_spectral_gap_is_an_axis(tmp_path, dsgd_command):
+    graphs = ["ring", "complete", "one_peer_exponential"]
+    run = RUN.with_settings(n=6, steps=2, **{"task.zeta": 1})
+    results = dsgd.sweep(run, topology=graphs, seed=[0, 1], out=tmp_path / "graphs")
+    shown = json.loads(dsgd_command("topology", "show", ",".join(graphs), "-n", "6", "--json")[1])
+    gaps = [row["spectral_gap"] for row in shown["table"]]
+    assert gaps[:2] == pytest.approx([(2 - 2 * math.cos(math.pi / 3)) / 3, 1])
+    expected = sorted(zip(gaps, (results.final(DISTANCE, topology=graph).mean for graph in graphs), strict=True))
+    for found in (results, dsgd.load_runs(tmp_path / "graphs")):
+        curve = found.plot(x="spectral_gap", band=None).axes[0].lines[0]
+        assert curve.get_xydata().tolist() == [pytest.approx(point) for point in expected]
+    assert dsgd_command("plot", "graphs", "--x", "spectral_gap", "--out", "gap.svg")[0] == 0

@@ -25,7 +25,8 @@ FEWER = {
     "stability_edge": {"products": 4, "replicas": False},
     "spectrum": {"products": 4},
 }
-SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items()}
+# `optimum` needs a linear model, and has its laws in tests/convex.
+SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items() if name != "optimum"}
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +60,7 @@ def numbers(values):
 @pytest.mark.slow
 def test_numbers_are_finite_and_named_like_no_other_metric_s(values_of):
     taken = set()
-    for name in METRICS:
+    for name in SMALL:
         found = values_of(name)
         assert all(math.isfinite(number) for _, number in numbers(found)), name
         assert all(re.fullmatch(r"[a-z][a-z0-9_]*", key) for key in found), name
@@ -68,7 +69,7 @@ def test_numbers_are_finite_and_named_like_no_other_metric_s(values_of):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", METRICS)
+@pytest.mark.parametrize("name", SMALL)
 def test_the_replicas_have_no_order(trained, values_of, name):
     params = trained.params.like(trained.params.matrix[[2, 0, 3, 1]])
     turned = SMALL[name](replace(trained, params=params))
@@ -78,7 +79,7 @@ def test_the_replicas_have_no_order(trained, values_of, name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", METRICS)
+@pytest.mark.parametrize("name", SMALL)
 def test_it_looks_and_does_not_touch(trained, values_of, name):
     before = trained.params.matrix.clone()
     state = torch.random.get_rng_state()

@@ -1,22 +1,24 @@
-"""D-SGD under noise and heterogeneity, after Koloskova et al. 2020, arXiv 2003.10422. `--tune` tunes again."""
-# Departures: the start is 0, at the paper's distance from the optimum; zeta^2 is exactly 0.396 z; the rates are ours.
+"""D-SGD under noise and heterogeneity, after Koloskova et al. 2020, arXiv 2003.10422. `--tune` tunes the rates anew.
+Departures: a start at 0, as far from the optimum as theirs; zeta^2 is exactly 0.396 z; our own rates and draws."""
 
+import sys
 
 import dsgd
 
 TASK = {"name": "least_squares", "hessians": "scaled", "smoothness": 25, "distance": 10**0.5}
-BASE = dsgd.Run(task=TASK, n=25, algorithm="adapt_then_combine")
 GRID = {"sigma2": [0, 1, 100], "z": [0, 1, 10], "topology": ["ring", "torus", "complete"]}
-RATES = [0.1 * 2 ** (-j / 2) for j in range(26)]
-TUNED = dict(zip(dsgd.grid(dict, **GRID), [0]*27, strict=True))
+RATES, GOAL = [0.1 * 2 ** (-j / 2) for j in range(26)], "steps until distance_to_optimum_replicas_mean <= 1e-5"
+TUNED = [1, 0, 0, 17, 10, 2, 21, 14, 4, 12, 9, 7, 17, 11, 7, 21, 14, 9, 21, 20, 20, 21, 20, 20, 22, 20, 20]  # j
 
 
-def make(sigma2, z, topology, seed, lr=None):
-    steps = max({0: 300, 1: 1200, 100: 36000}[sigma2], {0: 0, 1: 1800, 10: 4800}[z])
-    noise = {"gradient_noise": sigma2**0.5, "task.zeta": (0.396 * z) ** 0.5}
-    return BASE.with_settings(topology=topology, lr=lr, seed=seed, steps=steps, measure_every=steps // 300, **noise)
+def make(sigma2, z, topology, lr, seed=0):
+    steps = max({0: 300, 1: 1200, 100: 24000}[sigma2], {0: 0, 1: 4200, 10: 15000}[z])
+    run = dsgd.Run(task=TASK | {"zeta": (0.396 * z) ** 0.5}, gradient_noise=sigma2**0.5, n=25, topology=topology, lr=lr)
+    return run.with_settings(algorithm="adapt_then_combine", seed=seed, steps=steps, measure_every=steps // 300)
 
-score = "steps until distance_to_optimum_replicas_mean <= 1e-5"
-t=dsgd.tune(make, lr=RATES, by=[*GRID], **GRID, seed=[10, 11, 12], minimize=score, out="runs/noise")
-print(t)
-print([RATES.index(r.lr) if r.lr in RATES else r.lr for k,r in t.items() if k["seed"]==10])
+
+runs = {key: make(**key, lr=RATES[j]) for key, j in zip(dsgd.grid(dict, **GRID), TUNED, strict=True)}
+if "--tune" in sys.argv:
+    runs = dsgd.tune(make, **GRID, by=[*GRID], lr=RATES, seed=[10, 11, 12], minimize=GOAL, out="runs/noise")
+results = dsgd.sweep(runs, seed=range(1, 4), out="runs/noise")
+results.plot(hue="topology", row="sigma2", col="z", band=None, ylim=(1e-6, 20), out="noise_and_heterogeneity.pdf")

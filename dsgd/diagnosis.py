@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd.quantities import number_in
+from dsgd.quantities import SUBOPTIMALITY, number_in
 
 Rows = Sequence[Mapping[str, Any]]
 
 ROSE, STALLED, OSCILLATES = "loss rose", "loss stalled", "replicas oscillate"
 INITIAL_LOSS = "initial_loss_not_finite"  # the event
-LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model")
+LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model", SUBOPTIMALITY)
 PERSONAL_LOSS = "own_test_loss_replicas_mean"
 UNCHANGED = 0.01  # a loss within this fraction of its initial value has neither risen nor fallen
 PATIENCE = 100  # the steps after which an unchanged loss counts as stalled

@@ -111,6 +111,7 @@ MAIN_COLUMNS = (  # where only one column is shown, it is the first of these tha
     "test_loss_mean_model",
     "train_loss_mean_model",
     DISTANCE,
+    SUBOPTIMALITY,
 )
 REPLICA_ACCURACIES = "replica_test_accuracies"
 

@@ -10,6 +10,7 @@ its seeds once for inconclusive verdicts, so each test has Pocock's level (Pococ
 from __future__ import annotations
 
 import math
+import sys
 from dataclasses import dataclass
 from functools import cache
 from statistics import fmean, stdev
@@ -29,6 +30,7 @@ LEAST_GAP = 0.15  # of the other seeds' mean; a smaller gap does not matter
 NOISE = 1e-6  # a smaller gap is rounding, as in the consensus distance on a complete graph
 BOOTSTRAP_FROM = 20
 RESAMPLES = 9999
+HUGE = 2.0**400
 ROUNDING = 1e-12  # relative; values that differ by less are the same
 LEVEL = 0.0294  # Pocock's level for two equal looks: together they err in 5 % of studies of one claim
 UNAVAILABLE_LIMIT = 0.1  # a claim that lacks a larger share of its measurements is inconclusive
@@ -398,6 +400,8 @@ def _tails(values: Sequence[float], low: float | None, high: float | None) -> li
 def _interval(values: Sequence[float], method: str | None, level: float = 0.95) -> Interval:
     if not values:
         return Interval(None, None, None, 0)
+    if HUGE < max(map(abs, values)) < math.inf:  # as of a float64 run that explodes; the squares would overflow
+        return _scaled(_interval([value / HUGE for value in values], method, level), HUGE)
     mean, count = fmean(values), len(values)
     if method is None or count == 1:
         return Interval(mean, None, None, count)
@@ -412,6 +416,14 @@ def _interval(values: Sequence[float], method: str | None, level: float = 0.95) 
         return Interval(mean, mean - stdev(values), mean + stdev(values), count)
     limits = _bootstrap_limits if method == "study" and count >= BOOTSTRAP_FROM else _t_limits
     return Interval(mean, *limits(numbers, level), count)
+
+
+def _scaled(interval: Interval, factor: float) -> Interval:
+    """Multiply an interval by a factor. Its numbers stay so small that its width is finite."""
+    most = sys.float_info.max / 2
+    ends = (interval.estimate, interval.lo, interval.hi)
+    estimate, lo, hi = (None if end is None else min(max(end * factor, -most), most) for end in ends)
+    return Interval(estimate, lo, hi, interval.n)
 
 
 def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:

@@ -143,6 +143,7 @@ class Vector(nn.Module):
 DECAYED = {"optimizer": {"weight_decay": 0.01}}
 SPELLINGS = {
     "a sigmoid": {"model": Logistic},
+    "probabilities": {"model": Logistic, "loss": nn.BCELoss()},
     "a plain loop": {"model": Logistic, "plain": True},
     "a vector": {"model": Vector, "loss": nn.BCEWithLogitsLoss()},
     "a custom loss": {"model": Vector, "loss": lambda z, y: nn.functional.softplus((1 - 2 * y) * z).mean()},
@@ -160,6 +161,26 @@ def test_other_spellings_of_logistic_regression_have_its_minimum(name):
     leaves = sorted((leaf.reshape(4, -1) for leaf in result.params.values()), key=lambda leaf: -leaf.shape[1])
     mean = torch.cat(leaves, dim=1).mean(0).numpy()
     assert result.history[-1][MEAN] == pytest.approx(((mean - expected) ** 2).sum(), rel=1e-8)
+
+
+@pytest.mark.parametrize(("last", "loss"), [(nn.LogSoftmax(1), nn.NLLLoss()), (nn.Softmax(1), "of_task")], ids=str)
+def test_a_module_may_end_in_a_softmax(last, loss):
+    run = dsgd.Run(task=task_of(*public("wine")), model="linear", **COMMON, **DECAYED)
+    own = run.with_settings(model=nn.Sequential(nn.Linear(13, 3), last), loss=loss)
+    assert minimizer(own) == pytest.approx(minimizer(run), abs=1e-12)
+
+
+def squared_hinge(outputs, y):
+    return (1 - outputs * (2 * y - 1)).clamp(min=0).square().mean()
+
+
+def positive_inputs(sign):
+    x = np.random.default_rng(0).uniform(1, 2, (20, 1))
+    return task_of(sign * x, x)
+
+
+def with_relu():
+    return nn.Sequential(nn.Linear(1, 1, bias=False), nn.ReLU())
 
 
 def cauchy(outputs, y):
@@ -188,6 +209,20 @@ REFUSED = {
     ),
     "an MLP": ("not linear", lambda: {"task": "digits"}),
     "a ReLU": ("not linear", lambda: {"task": task_of(*public("breast_cancer")), "model": Logistic(torch.relu)}),
+    "a ReLU on positive inputs": ("not linear", lambda: {"task": positive_inputs(1), "model": with_relu()}),
+    "a ReLU on negative inputs": ("not linear", lambda: {"task": positive_inputs(-1), "model": with_relu()}),
+    "a clamp": (
+        "not linear",
+        lambda: {"task": diabetes(), "model": nn.Sequential(nn.Linear(10, 1), nn.Hardtanh(-9, 9))},
+    ),
+    "a flat minimum": (
+        "0 on a whole region",
+        lambda: {
+            "task": {"name": "synthetic", "labels": "classes", "train_size": 99},
+            "model": nn.Linear(40, 1),
+            "loss": squared_hinge,
+        },
+    ),
     "dropout": ("not linear", lambda: {"task": diabetes(), "model": nn.Sequential(nn.Dropout(), nn.Linear(10, 1))}),
     "Cauchy's loss": ("not convex", lambda: {"task": diabetes(), "model": "linear", "loss": cauchy}),
     "kinks": ("smooth convex", lambda: {"task": diabetes(), "model": "linear", "loss": nn.L1Loss()}),

@@ -2,7 +2,7 @@
 
 import json
 import pickle
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pytest
@@ -79,13 +79,28 @@ def test_the_draw_follows_the_seed_unless_it_is_given(name):
 def test_a_wrapped_task_follows_the_run_too():
     run = dsgd.Run(task={"name": "input_noise", "source": "least_squares"}, n=3)
     assert [len(one.task.data.load().train) for one in (run, run.with_settings(n=5))] == [30, 50]
+    for wrapped in (run, dsgd.Run(task="least_squares").with_settings(task="input_noise")):
+        assert (wrapped.model, wrapped.batch_size, wrapped.dtype) == (ZEROS, "full", "float64")
+
+
+@dataclass(frozen=True)
+class OlderLinear(Linear):
+    bias: float = 0.0
+    init: str = "zeros"
+    outputs: int = 1
+
+
+def test_a_subclass_of_linear_keeps_its_own_use_of_the_new_names():
+    layer = OlderLinear().build((3,), 5)[1]
+    assert layer.bias.shape == (5,)
+    assert layer.weight.all()
 
 
 def test_the_defaults_follow_the_task_and_yield_to_the_user():
     run = dsgd.Run(lr=0.3).with_settings(task="least_squares")
     assert (run.model, run.batch_size, run.dtype) == (ZEROS, "full", "float64")
     assert str(run) == "Run(task='least_squares', lr=0.3)"
-    assert run.with_settings(task="digits") == dsgd.Run(lr=0.3)
+    assert run.with_settings(n=16).with_settings(task="digits") == dsgd.Run(lr=0.3)
     chosen = dsgd.Run(model="mlp", batch_size=32, dtype="float32").with_settings(task="least_squares")
     assert (chosen.model, chosen.batch_size, chosen.dtype) == (Mlp(), 32, "float32")
     assert "dtype='float32'" in str(chosen)

@@ -45,6 +45,24 @@ def test_steps_are_random_by_their_settings(settings, random):
     assert has_random_steps(RUN.with_settings(**settings)) == random
 
 
+def test_a_tuning_on_held_out_examples_keeps_the_defaults_of_the_task(tmp_path):
+    dsgd.tune(RUN, **RATES, validation=3, out=tmp_path)
+    trial = dsgd.load_runs(tmp_path / "tuning").result(lr=1).run
+    assert (trial.model, trial.batch_size, trial.dtype) == (RUN.model, "full", "float64")
+    assert len(trial.task.data.load().test) == 3
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+def test_runs_that_explode_without_overflow_spoil_no_table_or_figure(tmp_path):
+    run = RUN.with_settings(**{"task.condition": 2})
+    results = dsgd.sweep(run, lr=[0.5, 5000], seed=range(3), out=tmp_path)
+    assert results.final(DISTANCE, lr=5000).mean > 1e250
+    assert "†" in str(results.tabulate(rows="lr", flag=True))
+    for x in ("step", "lr"):
+        with pytest.warns(UserWarning, match="explode and leave the figure"):
+            assert results.plot(x=x).axes[0].get_ylim()[1] == pytest.approx(100)
+
+
 def test_the_command_tunes_by_the_final_error(dsgd_command):
     words = "tune task=least_squares task.condition=1 n=3 steps=40 lr=0.25,0.5,1,1e9 --widen 0 --json"
     found = json.loads(dsgd_command(*words.split())[1])
@@ -70,4 +88,6 @@ def test_the_spectral_gap_is_an_axis(tmp_path, dsgd_command):
     for found in (results, dsgd.load_runs(tmp_path / "graphs")):
         curve = found.plot(x="spectral_gap", band=None).axes[0].lines[0]
         assert curve.get_xydata().tolist() == [pytest.approx(point) for point in expected]
+    sizes = dsgd.sweep(run, topology=["ring", "star"], n=[4, 7], out=tmp_path / "sizes")
+    assert [len(line.get_xdata()) for line in sizes.plot(x="spectral_gap", hue="n").axes[0].lines] == [2, 2]
     assert dsgd_command("plot", "graphs", "--x", "spectral_gap", "--out", "gap.svg")[0] == 0

@@ -22,11 +22,11 @@ OWN = {
     "uncertainty": {"scales": (1.0,)},
     "equivalence": {"scales": (1.0, 0.5, 0.25)},
 }
-# Drift needs a model with prototypes, and features one of two layers.
+# Drift needs a model with prototypes, features one of two layers, and optimum a linear one.
 SMALL_METRICS = {
     name: kind(**{f.name: SMALL[f.name] for f in fields(kind) if f.name in SMALL} | OWN.get(name, {}))
     for name, kind in METRICS.items()
-    if name not in ("drift", "features")
+    if name not in ("drift", "features", "optimum")
 }
 
 

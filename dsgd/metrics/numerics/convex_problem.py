@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dsgd.ensemble.kernels.criteria import QUADRATIC
+from dsgd.ensemble.kernels.criteria import QUADRATIC, Criterion, binary_cross_entropy
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.rng import normal_rows
@@ -17,7 +17,7 @@ from dsgd.metrics.numerics.newton import UNRESOLVED, LinearLoss, minimize
 if TYPE_CHECKING:
     from torch import Tensor
 
-COMPARED = 64  # examples on which the module must give the losses of a linear model
+COMPARED = 64  # examples on which the module must give the outputs of a linear model
 NOT_LINEAR = (
     "got optimum with a model that is not linear; expected model=linear, a module that computes W x + b, "
     "or other metrics, such as metrics=accuracy"
@@ -80,7 +80,7 @@ class ConvexProblem:
         # A bias is the weight of one more input, which is always 1.
         numbered = torch.arange(layout.d, device=self.y.device)
         places = torch.cat([layout.leaf(numbered, name).reshape(outputs, -1) for name in names], dim=1)
-        self._check_linear(places)
+        loss = self._loss_of_linear_outputs(places)
 
         shares = self._shares()
         used = shares.nonzero().flatten()
@@ -89,7 +89,7 @@ class ConvexProblem:
         if not self.decays_bias:
             decay[inputs if names[0] in layout.weight_names else 0 :] = 0
         is_quadratic = isinstance(self.network.criterion, str) and self.network.criterion in QUADRATIC
-        f = LinearLoss(x, shares[used], decay, lambda z: self._losses(z, y), outputs, is_quadratic)
+        f = LinearLoss(x, shares[used], decay, lambda z: loss(z, y), outputs, is_quadratic)
         return Minimum(f, places)
 
     def _shares(self) -> Tensor:
@@ -103,25 +103,45 @@ class ConvexProblem:
             shares.index_add_(0, shard, shares.new_full(shard.shape, 1 / (len(shard) * len(self.shards))))
         return shares
 
-    def _losses(self, outputs: Tensor, y: Tensor) -> Tensor:
-        network = self.network.widening
-        return network.criterion_of(network.call.layout.with_both_classes(outputs), y)
-
-    def _check_linear(self, places: Tensor) -> None:
-        """Raise KnobError unless the module has the losses of W x + b, at random weights with outputs of size 1."""
-        network = self.network
+    def _loss_of_linear_outputs(self, places: Tensor) -> Criterion:
+        """Return the loss of W x + b, with the module's last activation in it. Raise KnobError for other modules."""
+        network, layout = self.network.widening, self.network.call.layout
         draws = network.verdict is not None and network.verdict.habits.random
         has_state = network.statistics_layout.d or network.remembers
         if draws or has_state or network.model_loss or network.targets == "positions":
             raise KnobError("metrics", NOT_LINEAR)
-        x, y = self.x[:COMPARED], self.y[:COMPARED]
+
+        def loss(outputs: Tensor, y: Tensor) -> Tensor:
+            return network.criterion_of(layout.with_both_classes(outputs), y)
+
+        def logistic(outputs: Tensor, y: Tensor) -> Tensor:
+            return binary_cross_entropy(outputs, y.reshape(outputs.shape).to(outputs.dtype))
+
+        # A ReLU shows at one of the signs, and a clamp at large outputs. A sigmoid that dsgd undoes saturates there.
+        scales = (1, -1) if layout.activation else (1, -1, 1e4, -1e4)
+        probes = [self._probe(places, scale) for scale in scales]
+        if all(_agree(found, layout.with_both_classes(z)) for found, z in probes):
+            return loss
+        if all(_agree(found, z.log_softmax(dim=-1)) for found, z in probes):
+            return lambda outputs, y: loss(outputs.log_softmax(dim=-1), y)
+        if all(_agree(found, layout.with_both_classes(z.sigmoid())) for found, z in probes):
+            z, y = probes[0][1], self.y[:COMPARED]
+            if z.numel() == y.numel() and _agree(loss(z.sigmoid(), y), logistic(z, y)):
+                return logistic
+        raise KnobError("metrics", NOT_LINEAR)
+
+    def _probe(self, places: Tensor, scale: float) -> tuple[Tensor, Tensor]:
+        """Return the module's outputs and W x + b on a few examples, at random weights with outputs of this size."""
+        network, x = self.network, self.x[:COMPARED]
         inputs = _with_ones(x, places)
         row = normal_rows(x.new_empty(1, network.layout.d), [(0, 0)], "optimum")
-        row /= float((inputs @ row[0, places].double().T).square().mean().sqrt()) or 1.0
-        found = Batch(network.judging, x, y, shared=True).losses(Params(row, network.layout))[0]
-        expected = self._losses(inputs @ row[0, places].double().T, y)
-        if not found.double().allclose(expected, rtol=1e-4, atol=1e-4):
-            raise KnobError("metrics", NOT_LINEAR)
+        row *= scale / (float((inputs @ row[0, places].double().T).square().mean().sqrt()) or 1.0)
+        found = Batch(network.judging, x, self.y[:COMPARED], shared=True).logits(Params(row, network.layout))
+        return found[0].double(), inputs @ row[0, places].double().T
+
+
+def _agree(found: Tensor, expected: Tensor) -> bool:
+    return found.shape == expected.shape and bool((found - expected).abs().max() <= 1e-4 * expected.abs().max())
 
 
 def _with_ones(x: Tensor, places: Tensor) -> Tensor:
@@ -144,7 +164,7 @@ class Minimum:
     def ambiguity(self) -> str:
         """Say why there are many minimizers, and what gives a single one; empty if the minimizer is unique."""
         if self.flat.dependencies.shape[1]:
-            return "the inputs are linearly dependent; weight decay makes it unique"
+            return "the inputs are linearly dependent, or nearly so; weight decay makes it unique"
         if self.flat.shifts:
             remedy = "model.outputs=1" if self.f.outputs == 2 else "weight decay on all parameters"
             return f"the softmax ignores a shift of all logits; {remedy} makes it unique"
@@ -159,6 +179,7 @@ class Minimum:
             return distance, float((error @ self.at.block * error).sum()) / 2
         suboptimality = self.f(w) - self.value
         # A difference of losses ends in their rounding errors, where Taylor's formula is exact to many digits.
-        if suboptimality <= UNRESOLVED * abs(self.value):
-            suboptimality = float((self.at.times(error) * error).sum()) / 2
+        unresolved = UNRESOLVED * abs(self.value)
+        if suboptimality <= unresolved:
+            suboptimality = min(float((self.at.times(error) * error).sum()) / 2, unresolved)
         return distance, suboptimality

@@ -156,10 +156,8 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
         step = _newton_step(at, flat)
         decrease = -float((at.gradient * step).sum())
         if decrease <= NEGLIGIBLE * size and not at.damping:
-            # Near a minimum the steps vanish. On separable classes each still adds about 1 to some logit.
-            if len(flat.undecayed) and not f.quadratic and (f.x @ step.T).abs().max() > 0.25:
-                cause = "a loss that has no minimum, because a hyperplane separates a class or some of its examples"
-                raise KnobError("metrics", f"got optimum with {cause}; expected {DECAY}")
+            if len(flat.undecayed) and not f.quadratic:
+                _check_bounded(at, step, size)
             if not 0 < decrease < previous / 2:  # only rounding errors are left
                 return at, flat
         length = _step_length(at, step, decrease, NEGLIGIBLE * size)
@@ -169,6 +167,19 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
             damping = 0.0
         at, previous = Expansion(f, at.w + length * step, damping), decrease
     raise KnobError("metrics", "got optimum with a loss on which Newton's method fails; expected a smooth convex loss")
+
+
+def _check_bounded(at: Expansion, step: Tensor, size: float) -> None:
+    """Raise KnobError if f has stopped falling, and the weights may still grow without limit."""
+    f = at.f
+    # Near a minimum the steps vanish. On separable classes each still adds about 1 to some logit.
+    if (f.x @ step.T).abs().max() > max(0.25, 1e-6 * float((f.x @ at.w.T).abs().max())):
+        cause = "has no minimum, because a hyperplane separates a class or some of its examples"
+    elif abs(f(at.w)) < NEGLIGIBLE * size and (at.curvatures <= NEGLIGIBLE * f.shares).any():
+        cause = "is 0 on a whole region, as a squared hinge is on separable classes"
+    else:
+        return
+    raise KnobError("metrics", f"got optimum with a loss that {cause}; expected {DECAY}")
 
 
 def _newton_step(at: Expansion, flat: FlatDirections) -> Tensor:

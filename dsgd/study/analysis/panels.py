@@ -9,9 +9,9 @@ from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import Quantity, number_in
+from dsgd.quantities import SPECTRAL_GAP, Quantity, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
-from dsgd.reports.measurements import AUTO, Points, at_common_steps, is_wide, mean_curve, with_count
+from dsgd.reports.measurements import AUTO, ERRORS, Points, at_common_steps, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
@@ -43,6 +43,8 @@ MOST_TICKS = 6  # with more values of a setting the axis has ticks of its own
 MOST_BANDS = 5  # more blend into grey
 MOST_ACROSS = 4  # more panels of `col` continue in the next row
 FEW_POINTS = 5
+ABOVE_START, EXPLODED = 100, 1e6  # an axis ends at so many times the initial error, if a curve goes so much higher
+HIGHEST = 1e200  # on a logarithmic axis; beyond it, matplotlib's margins overflow
 COMPARED = ("graph", "topology", "algorithm", "gradient", "compressor")  # the settings that papers give colours to
 
 
@@ -137,9 +139,22 @@ def panels(
             wide = is_wide(outcome(arms.histories, column).column, [curve for one in parts for curve in one.series])
             log = "x" * (not timed and any("x" in one.logarithmic for one in parts)) + "y" * wide
             parts = _with_common_axes(parts, column, log if look.log is None else look.log)
-        found += [replace(one, series=[_positive(curve, one.logarithmic) for curve in one.series]) for one in parts]
-    limits = _checked_limits("x", look.xlim, found), _checked_limits("y", look.ylim, found)
-    return [replace(one, limits=limits) for one in found]
+        parts = [replace(one, series=[_positive(curve, one.logarithmic) for curve in one.series]) for one in parts]
+        found += parts if look.ylim else _below_explosions(parts, outcome(arms.histories, column), arms.histories)
+    xlim, ylim = _checked_limits("x", look.xlim, found), _checked_limits("y", look.ylim, found)
+    return [replace(one, limits=(xlim, ylim or one.limits[1])) for one in found]
+
+
+def _below_explosions(parts: list[Panel], y: Outcome, runs: Sequence[History]) -> list[Panel]:
+    """End the y-axis of an error a little above its start, if exploding runs would flatten all other curves."""
+    if y.target or not y.column.startswith(ERRORS) or not all("y" in one.logarithmic for one in parts):
+        return parts
+    start = max((number_in(rows[0].get(y.column)) or 0.0 for rows in runs if rows and not rows[0]["step"]), default=0)
+    values = [value for one in parts for curve in one.series for value in curve.y if value is not None]
+    if not values or not min(values) <= ABOVE_START * start < max(values) / EXPLODED:
+        return parts
+    warnings.warn(f"some curves of {y.name} explode and leave the figure; ylim sets other limits", stacklevel=2)
+    return [replace(one, limits=(None, (min(values) / 3, ABOVE_START * start))) for one in parts]
 
 
 def _facet_names(arms: Arms, look: Look, run: int) -> list[str]:
@@ -412,6 +427,8 @@ def _over_setting(
     for name, runs in curves.items():
         there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
         points[name] = [(at, [*map(y.of, some)]) for at, some in zip(numbers, there, strict=True)]
+    if x == SPECTRAL_GAP:  # each curve has its own gaps, whose many digits make no ticks
+        return {name: [one for one in own if one[1]] for name, own in points.items()}, (), "x" * (min(numbers) > 0)
     ticks: Sequence[str | float] = [*map(as_typed, values)] if named else numbers * (len(values) <= MOST_TICKS)
     return points, ticks, "x" * (not named and bool(numbers) and 0 < 10 * min(numbers) <= max(numbers))
 
@@ -431,7 +448,14 @@ def _positive(curve: Series, log: str) -> Series:
         for ends in (curve.lo, curve.hi)
     )
     runs = tuple(_on_axes(curve.x, run, log) for run in curve.runs)
+    if "y" in log:
+        shown, runs = _capped(shown), tuple(map(_capped, runs))
+        lo, hi = lo and _capped(lo), hi and _capped(hi)
     return replace(curve, y=shown, lo=lo, hi=hi, runs=runs)
+
+
+def _capped(values: Sequence[float | None]) -> list[float | None]:
+    return [None if value is None else min(value, HIGHEST) for value in values]
 
 
 def _on_axes(xs: Sequence[float], ys: Sequence[float | None], log: str) -> list[float | None]:

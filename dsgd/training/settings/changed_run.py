@@ -36,6 +36,7 @@ from dsgd.training.settings.parts import PLAIN, part
 from dsgd.training.settings.registry import KINDS, name_of
 from dsgd.training.settings.run_fields import LISTS, default_metrics, read_fields, read_task, with_short_form
 from dsgd.training.settings.run_subclasses import is_namesake
+from dsgd.training.settings.task_defaults import left_to_task, task_defaults
 from dsgd.training.settings.user_arguments import BoundData
 from dsgd.training.settings.user_objects import object_name, plain_containers, with_user_objects
 from dsgd.training.task import TASKS, Task, has_legacy_rule, with_rule
@@ -57,6 +58,8 @@ def derived_arguments(run: Any, settings: Mapping[str, Any]) -> dict[str, Any]:
         warn_of_default_rate({}, changes["optimizer"])
 
     kept = chosen_fields(run)
+    if "task" in changes and task_defaults(changes["task"]) != task_defaults(run.task):
+        kept = without(kept, *left_to_task(run))
     for alternatives in ALTERNATIVES:
         count, lengths = alternatives[0], [name for name in alternatives if name not in of_subclass]
         if any(changes.get(name) is not None for name in lengths):

@@ -15,7 +15,7 @@ from dsgd.training.settings.changed_topology import STATIC, topology_mapping
 from dsgd.training.settings.length import counts_interval
 from dsgd.training.settings.parameters import is_default, mapping_of, parameters_of, without
 from dsgd.training.settings.parts import PLAIN
-from dsgd.training.settings.task_defaults import task_defaults
+from dsgd.training.settings.task_defaults import left_to_task, task_defaults
 from dsgd.training.settings.user_arguments import BoundData
 from topologies.custom_graph import CustomGraph
 
@@ -29,10 +29,11 @@ def short_settings(run: Any) -> dict[str, str]:
     An object that has no short source, such as a graph or a built module, is named in angle brackets.
     """
     keywords: dict[str, Any] = {}
-    for name, value in chosen_fields(run).items():
+    of_task = task_defaults(run.task)
+    for name, value in without(chosen_fields(run), *of_task.keys() & left_to_task(run)).items():
         declaration = run.__dataclass_fields__[name]
         depends_on_length = name in ("measure_every", "metrics") and counts_interval(run)
-        has_other_default = depends_on_length or name in task_defaults(run.task)
+        has_other_default = depends_on_length or name in of_task
         if not declaration.repr or (is_default(value, declaration) and not has_other_default):
             continue
         if name == "task":

@@ -5,20 +5,25 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dsgd.algorithms.traits import is_built_in
 from dsgd.data.builtin.generated import Generated
+from dsgd.data.representatives import source_of
 from dsgd.training.task import TASKS, Task
 
-FOLLOWING_TASK = ("model", "batch_size", "dtype", "metrics")  # the settings for which a task may have defaults
+FOLLOWING_TASK = ("model", "batch_size", "dtype")  # the settings beside `metrics` for which a task may have defaults
+LEFT_TO_TASK = "_left_to_task"  # the attribute of a run with those of them that nobody has chosen
 
 
 def task_defaults(task: object) -> Mapping[str, Any]:
-    """Return the defaults of a task, which is an object, a name, or a mapping with a name."""
+    """Return the defaults of a task, or of the one that it wraps. It is an object, a name, or a mapping with a name."""
     if isinstance(task, Mapping):
-        task = task.get("name")
+        return task_defaults(task.get("name")) or task_defaults(task.get("source"))
     if isinstance(task, Task):
-        task = task.data
+        return task_defaults(task.data)
     kind: Any = TASKS.get(task, object) if isinstance(task, str) else type(task)
-    return kind.run_defaults if issubclass(kind, Generated) else {}
+    if issubclass(kind, Generated):
+        return dict(kind.run_defaults)
+    return task_defaults(source_of(task)) if is_built_in(type(task)) else {}
 
 
 def with_task_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -29,3 +34,8 @@ def with_task_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(default, Mapping) and isinstance(given, Mapping) and "name" not in given:
             completed[name] = {**default, **given}
     return completed
+
+
+def left_to_task(run: object) -> tuple[str, ...]:
+    """Return the settings that follow the run's task. `dataclasses.replace` keeps their values, as if chosen."""
+    return tuple(vars(run).get(LEFT_TO_TASK, ()))

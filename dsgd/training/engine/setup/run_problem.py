@@ -43,8 +43,8 @@ def _weight_decay(run: Run) -> float | None:
 def _obstacle(run: Run) -> str:
     """Name the setting by which the nodes do not minimize the mean loss of fixed examples; else return ""."""
     inputs = declared(InputTraits, run.task.data.load().train.x)
-    if run.augment or inputs.drawn or inputs.softens:
+    if run.augment:
         return "data augmentation"
-    if inputs.weights is not None:
-        return "a weighted sampler"
+    if inputs.drawn or inputs.softens or inputs.weights is not None:
+        return "data that are drawn anew in each step, as with lazy=True or a weighted sampler"
     return "local_parameters" if run.local_parameters else ""

@@ -20,5 +20,6 @@ def make(sigma2, z, topology, lr, seed=0):
 runs = {key: make(**key, lr=RATES[j]) for key, j in zip(dsgd.grid(dict, **GRID), TUNED, strict=True)}
 if "--tune" in sys.argv:
     runs = dsgd.tune(make, **GRID, by=[*GRID], lr=RATES, seed=[10, 11, 12], minimize=GOAL, out="runs/noise")
+    print(runs)
 results = dsgd.sweep(runs, seed=range(1, 4), out="runs/noise")
 results.plot(hue="topology", row="sigma2", col="z", band=None, ylim=(1e-6, 20), out="noise_and_heterogeneity.pdf")

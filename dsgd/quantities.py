@@ -25,6 +25,7 @@ FULL_EPSILON = "full_length_epsilon"
 MESSAGE_AGE = "message_age"
 SPECTRAL_GAP = "spectral_gap"  # no column: figures find it from each run's topology
 DISTANCE, SUBOPTIMALITY = "distance_to_optimum_replicas_mean", "suboptimality_mean_model"
+ERRORS = ("distance_to_optimum", "suboptimality")  # the quantities of the metric `optimum`
 OPTIMUM_COLUMNS = (DISTANCE, "distance_to_optimum_mean_model", SUBOPTIMALITY)
 
 # The main columns of each view, in the order shown. A dict also gives their labels.

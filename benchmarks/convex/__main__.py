@@ -41,7 +41,7 @@ Measured by `OMP_NUM_THREADS=1 python -m benchmarks.convex` on {cpu}, {cores} co
 ## CPU time
 
 A script's time includes its imports, its run folders and its figure. The NumPy loop takes the same steps and
-evaluations, one run after another, and neither writes nor draws. The job with `--tune` is timed once.
+evaluations, one run after another, and neither writes nor draws.
 """
 NUMBERS = """
 ## Reference numbers
@@ -54,20 +54,21 @@ number printed in a paper. Random problems are dsgd's own draws, which the toler
 | --- | --- | --- | --- | --- |"""
 
 
-def children_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def script_seconds(script: str, folder: str, *options: str) -> float:
+    """Run a script in a folder, and return its CPU seconds."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run([sys.executable, EXAMPLES / f"{script}.py", *options], cwd=folder, check=True, capture_output=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def timed(script: str, *options: str) -> Pair:
+def timed(script: str) -> Pair:
     """Return the CPU seconds of a script in an empty folder, and those of NumPy for all runs that it has trained."""
     with TemporaryDirectory() as folder:
-        began = children_seconds()
-        subprocess.run(
-            [sys.executable, EXAMPLES / f"{script}.py", *options], cwd=folder, check=True, capture_output=True
-        )
-        seconds = children_seconds() - began
+        seconds = script_seconds(script, folder)
         runs = [dsgd.load_config(config) for config in Path(folder).rglob("config.yaml")]
+    loops.solved_least_squares.cache_clear()
+    loops.solved_logistic.cache_clear()
     began = time.process_time()
     for run in runs:
         loops.train(run)
@@ -87,7 +88,9 @@ def main() -> None:
     print(TITLE.format(cpu=cpu_name(), cores=usable_cores(), rounds=rounds), HEAD, sep="\n")
     for number, script in enumerate(SCRIPTS, start=1):
         print(row(f"{number}: `{script}.py`", "NumPy", pairs[script]), flush=True)
-    print(row("1 with `--tune`", "NumPy", [timed(SCRIPTS[0], "--tune")]))
+    with TemporaryDirectory() as folder:
+        seconds = script_seconds(SCRIPTS[0], folder, "--tune")
+    print(f"\nWith `--tune`, script 1 also tries 26 rates on 3 seeds for each curve: {seconds:.0f} s, timed once.")
 
     print(NUMBERS)
     for reference in REFERENCES:

@@ -6,7 +6,9 @@ They take the run's examples and mixing matrices from dsgd, draw their own noise
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import cache
 from itertools import count
+from typing import Any
 
 import numpy as np
 from scipy.special import expit
@@ -18,12 +20,31 @@ from topologies.matrices import as_csr
 Function = Callable[[np.ndarray], np.ndarray]  # of the replicas (n, d)
 
 
-def least_squares(run: dsgd.Run, rng: np.random.Generator) -> tuple[Function, Function]:
-    """Return the functions that give the replicas' gradients, and their three errors."""
-    train = run.task.data.load().train.in_float64()
+@cache
+def solved_least_squares(source: Any) -> tuple[np.ndarray, ...]:
+    """Return the inputs, labels, Hessian and optimum. A script computes them once for all runs on a problem."""
+    train = source.load().train.in_float64()
     x, y = train.x, train.y[:, 0]
     hessian = x.T @ x / len(x)
-    optimum = np.linalg.solve(hessian, x.T @ y / len(x))
+    return x, y, hessian, np.linalg.solve(hessian, x.T @ y / len(x))
+
+
+@cache
+def solved_logistic(source: Any, decay: float) -> tuple[np.ndarray, ...]:
+    """Return the inputs, the labels, and the optimum by Newton's method."""
+    train = source.load().train.in_float64()
+    x, y = train.x, train.y
+    optimum = np.zeros(x.shape[1])
+    for _ in range(10):
+        p = expit(x @ optimum)
+        hessian = (x.T * p * (1 - p)) @ x / len(x) + decay * np.eye(len(optimum))
+        optimum -= np.linalg.solve(hessian, x.T @ (p - y) / len(x) + decay * optimum)
+    return x, y, optimum
+
+
+def least_squares(run: dsgd.Run, rng: np.random.Generator) -> tuple[Function, Function]:
+    """Return the functions that give the replicas' gradients, and their three errors."""
+    x, y, hessian, optimum = solved_least_squares(run.task.data)
     n, d = run.n, x.shape[1]
 
     def gradients(w: np.ndarray) -> np.ndarray:
@@ -45,15 +66,9 @@ def least_squares(run: dsgd.Run, rng: np.random.Generator) -> tuple[Function, Fu
 
 def logistic(run: dsgd.Run, decay: float) -> tuple[Function, Function]:
     """Return those functions for logistic regression on equal shards."""
-    data = run.task.data.load()
-    x, y = data.train.in_float64().x, data.train.y
-    shards = np.array(sampler_of(run, data).shards)
+    x, y, optimum = solved_logistic(run.task.data, decay)
+    shards = np.array(sampler_of(run, run.task.data.load()).shards)
     inputs, labels = x[shards], y[shards]
-    optimum = np.zeros(x.shape[1])
-    for _ in range(10):
-        p = expit(x @ optimum)
-        hessian = (x.T * p * (1 - p)) @ x / len(x) + decay * np.eye(len(optimum))
-        optimum -= np.linalg.solve(hessian, x.T @ (p - y) / len(x) + decay * optimum)
 
     def loss(w: np.ndarray) -> float:
         z = x @ w

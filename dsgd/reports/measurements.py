@@ -9,7 +9,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, UNITS, Quantity, number_in
+from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, number_in
 from dsgd.reports.plots import Series, runs_note, traces
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.storage.run_folder import unit_of
@@ -25,7 +25,6 @@ WHOSE = {"_mean_model": "mean model", "_replicas_mean": "replicas", "_replicas":
 WORST = "_replicas_worst"  # the end of a band that starts at the replicas' mean
 BOUNDS = ("_lo", "_hi")
 OF_TWINS = {"distance": "distance_to_the_mean_model"}  # quantities of twins whose columns say less
-ERRORS = ("distance_to_optimum", "suboptimality")  # whose axis is logarithmic, whatever their range
 MAIN = (
     "perplexity",  # only a language model has it, and is judged by it
     *ERRORS,
@@ -284,6 +283,6 @@ def is_wide(quantity: str, curves: Sequence[Series]) -> bool:
     """True if a logarithmic axis suits the values: none is negative, and their range is wide."""
     shown = [value for curve in curves for value in curve.y if value is not None]
     positive = [value for value in shown if value > 0]
-    span = 1 if quantity.startswith(ERRORS) else SPAN
+    span = 1 if quantity.startswith(ERRORS) else SPAN  # papers draw these errors so, whatever their range
     wide = bool(positive) and min(shown) >= 0 and max(positive) >= span * min(positive)
     return wide and not LINEAR.search(quantity)

@@ -78,7 +78,8 @@ def test_a_script_draws_its_figure(name, size, tmp_path, monkeypatch, request):
     if size == "short":
         request.getfixturevalue("undrawn")
     Path("script.py").write_text(shortened(script) if size == "short" else script)
-    runpy.run_path("script.py")
+    results = runpy.run_path("script.py")["results"]
+    assert size == "whole" or sum(rows[-1]["step"] for rows in results.values()) < 1000
     assert Path(f"{name}.pdf").exists()
 
 

@@ -83,6 +83,19 @@ def test_a_wrapped_task_follows_the_run_too():
         assert (wrapped.model, wrapped.batch_size, wrapped.dtype) == (ZEROS, "full", "float64")
 
 
+def test_a_custom_task_that_uses_these_names_gets_no_defaults(own_parts):
+    @dataclass(frozen=True)
+    class Own:
+        source: str = ""
+
+        def load(self):
+            return dsgd.data.Digits().load()
+
+    dsgd.register("task", "least_squares")(Own)
+    for task in ("least_squares", {"name": "least_squares", "source": "synthetic"}, Own("synthetic")):
+        assert dsgd.Run(task=task).model == Mlp()
+
+
 @dataclass(frozen=True)
 class OlderLinear(Linear):
     bias: float = 0.0
@@ -115,6 +128,7 @@ def test_the_defaults_follow_the_task_and_yield_to_the_user():
     ("key", "settings"),
     [
         ("task.partition", {"task": {"name": "least_squares", "partition": "shards"}}),
+        ("task.partition", {"task": {"name": "input_noise", "source": "least_squares", "partition": "shards"}}),
         ("task.zeta", {"task": {"name": "least_squares", "zeta": 1}, "n": 1}),
         ("task.condition", {"task": {"name": "least_squares", "hessians": "scaled", "condition": 9}}),
         ("task.dimension", {"task": {"name": "least_squares", "dimension": 10**4}}),
@@ -158,7 +172,8 @@ def test_the_command_needs_nothing_else(dsgd_command):
     assert status == 0
     assert all(column in out for column in OPTIMUM_COLUMNS)
     assert "warning" not in out + err
-    _, out, _ = dsgd_command("run", "task=least_squares", "task.distance=1e3", "steps=1", "--json")
+    _, out, err = dsgd_command("run", "task=least_squares", "task.distance=1e3", "steps=1", "--json")
+    assert "warning" not in err  # of large labels
     assert json.loads(out)["metrics"][MEAN] > 1e5
 
 

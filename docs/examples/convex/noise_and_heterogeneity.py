@@ -8,11 +8,11 @@ import dsgd
 TASK = {"name": "least_squares", "hessians": "scaled", "smoothness": 25, "distance": 10**0.5}
 GRID = {"sigma2": [0, 1, 100], "z": [0, 1, 10], "topology": ["ring", "torus", "complete"]}
 RATES, GOAL = [0.1 * 2 ** (-j / 2) for j in range(26)], "steps until distance_to_optimum_replicas_mean <= 1e-5"
-TUNED = [1, 0, 0, 17, 10, 2, 21, 14, 4, 12, 9, 7, 17, 11, 7, 21, 14, 9, 21, 20, 20, 21, 20, 20, 22, 20, 20]  # j
+TUNED = [1, 0, 0, 18, 10, 3, 21, 14, 5, 12, 9, 7, 18, 11, 8, 21, 13, 9, 21, 20, 20, 21, 20, 20, 22, 20, 20]  # j
 
 
 def make(sigma2, z, topology, lr, seed=0):
-    steps = max({0: 300, 1: 1200, 100: 24000}[sigma2], {0: 0, 1: 4200, 10: 15000}[z])
+    steps = max({0: 300, 1: 1200, 100: 24000}[sigma2], {0: 0, 1: 6000, 10: 15000}[z])
     run = dsgd.Run(task=TASK | {"zeta": (0.396 * z) ** 0.5}, gradient_noise=sigma2**0.5, n=25, topology=topology, lr=lr)
     return run.with_settings(algorithm="adapt_then_combine", seed=seed, steps=steps, measure_every=steps // 300)
 

@@ -40,7 +40,8 @@ class Generated:
     def for_run(self, n: int, seed: int) -> Self:
         """Return the problem of a run with n nodes and this seed."""
         problem = copy(self)
-        vars(problem)["_seed"] = seed if self.split is None else self.split
+        if self.split is None:  # else runs with other seeds have an equal problem, and share it
+            vars(problem)["_seed"] = seed
         return problem
 
     @property
@@ -70,11 +71,12 @@ def _load(problem: Generated) -> DataSet:
     return problem.generate()
 
 
-def check_parameters(problem: Generated, positive: str) -> None:
-    """Raise KnobError for a wrong `dimension`, `condition` or `split`, and unless a parameter is `positive`."""
+def check_parameters(problem: Generated, **positive: float) -> None:
+    """Raise KnobError for a wrong `dimension`, `condition` or `split`, and unless the given numbers are `positive`."""
     check_least(problem, dimension=1, condition=1)
-    if not vars(problem)[positive] > 0:
-        raise bad_value(positive, vars(problem)[positive], "a number greater than 0")
+    for name, number in positive.items():
+        if not number > 0:
+            raise bad_value(name, number, "a number greater than 0")
     if problem.split is not None:
         check_least(problem, split=0)
 
@@ -83,9 +85,10 @@ def examples_of(x: Numbers, y: npt.NDArray[Any], owners: npt.NDArray[np.int64] |
     """Return examples whose inputs and numeric labels reach a run in float64 without rounding."""
     originals = {"x": x, "y": y} if y.dtype == np.float64 else {"x": x}
     examples = Examples(x.astype(np.float32), y.astype(np.float32) if "y" in originals else y, owners)
+    digest = digest_of(examples)
     for name, numbers in originals.items():
         original = SetAside(numbers)
-        original.sha256 = digest_of(examples)  # the last bits depend on the CPU, and must not make it another run
+        original.sha256 = digest  # the last bits depend on the CPU, and must not make it another run
         examples = examples.with_original(name, original)
     return examples
 

@@ -50,7 +50,7 @@ class LeastSquares(Generated):
     _n = 16
 
     def __post_init__(self) -> None:
-        check_parameters(self, positive="smoothness")
+        check_parameters(self, smoothness=self.smoothness)
         check_least(self, zeta=0, distance=0)
         if self.hessians not in ("random", "scaled"):
             raise bad_value("hessians", self.hessians, "one of random, scaled")

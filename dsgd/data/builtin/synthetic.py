@@ -48,7 +48,7 @@ class Synthetic(Generated):
     _order = SHUFFLED
 
     def __post_init__(self) -> None:
-        check_parameters(self, positive="scale")
+        check_parameters(self, scale=self.scale)
         check_least(self, train_size=1, noise=0)
         if self.labels not in ("numbers", "classes"):
             raise bad_value("labels", self.labels, "one of numbers, classes")

@@ -26,10 +26,11 @@ NOT_LINEAR = (
 
 def linear_names(layout: Layout, inputs: int) -> list[str]:
     """Return the name of W, and that of b if there is one. Return none if the parameters have other shapes."""
-    names = sorted(layout.names, key=lambda name: (-layout.spans[name][1], name not in layout.weight_names))
-    weights, *others = (layout.spans[name][1] for name in names)
-    fits = inputs and not weights % inputs and others in ([], [weights // inputs])
-    return names if fits else []
+    # W is the largest tensor. With a single input b is as large, and has fewer axes.
+    names = sorted(layout.names, key=lambda name: (layout.spans[name][1], name in layout.weight_names), reverse=True)
+    sizes = [layout.spans[name][1] for name in names]
+    outputs = sizes[0] // max(inputs, 1)
+    return names if sizes in ([outputs * inputs], [outputs * inputs, outputs]) else []
 
 
 @dataclass(frozen=True, eq=False)
@@ -41,7 +42,7 @@ class ConvexProblem:
         x: The training inputs.
         y: Their labels.
         shards: The indices of each honest node's examples; None if all draw from the whole set.
-        weight_decay: The factor of |w|^2 / 2; None if the optimizer's is unknown, or no such term.
+        weight_decay: The factor of |w|^2 / 2; None if the optimizer's weight decay is unknown or decoupled.
         decays_bias: False if only the tensors with two or more axes decay.
         obstacle: The setting by which the run minimizes something else; empty if it has none.
     """
@@ -87,7 +88,8 @@ class ConvexProblem:
         x, y = _with_ones(self.x[used], places), self.y[used]
         decay = x.new_full((x.shape[1],), weight_decay)
         if not self.decays_bias:
-            decay[inputs if names[0] in layout.weight_names else 0 :] = 0
+            decay[inputs:] = 0
+            decay *= names[0] in layout.weight_names  # weights with one axis count as a bias
         is_quadratic = isinstance(self.network.criterion, str) and self.network.criterion in QUADRATIC
         f = LinearLoss(x, shares[used], decay, lambda z: loss(z, y), outputs, is_quadratic)
         return Minimum(f, places)
@@ -135,7 +137,9 @@ class ConvexProblem:
         network, x = self.network, self.x[:COMPARED]
         inputs = _with_ones(x, places)
         row = normal_rows(x.new_empty(1, network.layout.d), [(0, 0)], "optimum")
-        row *= scale / (float((inputs @ row[0, places].double().T).square().mean().sqrt()) or 1.0)
+        size = float((inputs @ row[0, places].double().T).square().mean().sqrt())
+        if size > 0:
+            row *= scale / size
         found = Batch(network.judging, x, self.y[:COMPARED], shared=True).logits(Params(row, network.layout))
         return found[0].double(), inputs @ row[0, places].double().T
 

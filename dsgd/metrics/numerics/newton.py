@@ -68,7 +68,8 @@ class Expansion:
 
         product = self.damping * self.f.shares[:, None] * change
         if self._slopes.requires_grad:  # else the loss is piecewise linear
-            product += torch.autograd.grad(self._slopes, self._outputs, change, True, materialize_grads=True)[0]
+            (own,) = torch.autograd.grad(self._slopes, self._outputs, change, retain_graph=True, materialize_grads=True)
+            product += own
         return product
 
     def times(self, change: Tensor) -> Tensor:

@@ -9,9 +9,9 @@ from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import SPECTRAL_GAP, Quantity, number_in
+from dsgd.quantities import ERRORS, SPECTRAL_GAP, Quantity, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
-from dsgd.reports.measurements import AUTO, ERRORS, Points, at_common_steps, is_wide, mean_curve, with_count
+from dsgd.reports.measurements import AUTO, Points, at_common_steps, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
@@ -149,12 +149,14 @@ def _below_explosions(parts: list[Panel], y: Outcome, runs: Sequence[History]) -
     """End the y-axis of an error a little above its start, if exploding runs would flatten all other curves."""
     if y.target or not y.column.startswith(ERRORS) or not all("y" in one.logarithmic for one in parts):
         return parts
-    start = max((number_in(rows[0].get(y.column)) or 0.0 for rows in runs if rows and not rows[0]["step"]), default=0)
+    initial_rows = [rows[0] for rows in runs if rows and rows[0]["step"] == 0]
+    starts = [value for row in initial_rows if (value := number_in(row.get(y.column))) is not None]
+    top = ABOVE_START * max(starts, default=0)
     values = [value for one in parts for curve in one.series for value in curve.y if value is not None]
-    if not values or not min(values) <= ABOVE_START * start < max(values) / EXPLODED:
+    if not values or min(values) > top or max(values) < EXPLODED * top:
         return parts
     warnings.warn(f"some curves of {y.name} explode and leave the figure; ylim sets other limits", stacklevel=2)
-    return [replace(one, limits=(None, (min(values) / 3, ABOVE_START * start))) for one in parts]
+    return [replace(one, limits=(None, (min(values) / 3, top))) for one in parts]
 
 
 def _facet_names(arms: Arms, look: Look, run: int) -> list[str]:
@@ -428,7 +430,8 @@ def _over_setting(
         there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
         points[name] = [(at, [*map(y.of, some)]) for at, some in zip(numbers, there, strict=True)]
     if x == SPECTRAL_GAP:  # each curve has its own gaps, whose many digits make no ticks
-        return {name: [one for one in own if one[1]] for name, own in points.items()}, (), "x" * (min(numbers) > 0)
+        points = {name: [(gap, found) for gap, found in own if found] for name, own in points.items()}
+        return points, (), "x" if min(numbers) > 0 else ""
     ticks: Sequence[str | float] = [*map(as_typed, values)] if named else numbers * (len(values) <= MOST_TICKS)
     return points, ticks, "x" * (not named and bool(numbers) and 0 < 10 * min(numbers) <= max(numbers))
 
@@ -450,7 +453,8 @@ def _positive(curve: Series, log: str) -> Series:
     runs = tuple(_on_axes(curve.x, run, log) for run in curve.runs)
     if "y" in log:
         shown, runs = _capped(shown), tuple(map(_capped, runs))
-        lo, hi = lo and _capped(lo), hi and _capped(hi)
+        if lo and hi:
+            lo, hi = _capped(lo), _capped(hi)
     return replace(curve, y=shown, lo=lo, hi=hi, runs=runs)
 
 

@@ -281,16 +281,19 @@ class Results(Mapping[Key, History]):
         """Return the runs with the columns of a figure. Raise InputError for a curve of a derived column."""
         from dsgd.study.analysis.panels import setting_on_x
 
+        if x == SPECTRAL_GAP and not (setting_on_x(self, x) or self._has(x)):
+            return self._with_gaps()._for_final_values(columns)
         if setting_on_x(self, x):
-            check_epsilon_known(columns, self._selections().values())
-            self._warn_of_epsilon(*columns)
-            return self._deriving(*columns)
-        if x == SPECTRAL_GAP and not self._has(x):
-            return self._with_gaps()._for_plot(columns, x) if self else self
+            return self._for_final_values(columns)
         for name in (*columns, x):
             if is_derived(str(name)) and not any(name in row for rows in self.values() for row in rows):
                 raise InputError(f"got {name!r}, one value per run; expected it against a setting such as n")
         return self
+
+    def _for_final_values(self, columns: Sequence[str]) -> Results:
+        check_epsilon_known(columns, self._selections().values())
+        self._warn_of_epsilon(*columns)
+        return self._deriving(*columns)
 
     def _with_gaps(self) -> Results:
         """Return the runs with the spectral gap of their topology as one more setting."""

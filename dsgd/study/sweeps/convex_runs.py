@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import fields, is_dataclass
 
 from dsgd.algorithms import Sparta
@@ -11,6 +10,7 @@ from dsgd.gossip.compression import Qsgd, RandomK
 from dsgd.gossip.links import Reliable
 from dsgd.gradients import Plain, Sam, Usam
 from dsgd.metrics.optimum import Optimum
+from dsgd.quantities import ERRORS
 from dsgd.study.sweeps.criteria import Compared
 from dsgd.training.run import FULL, Run
 from topologies.rates import pauses
@@ -18,7 +18,7 @@ from topologies.rates import pauses
 
 def names_optimum(score: Compared | None) -> bool:
     """Return True if a score is a column of `optimum`, or the cost of a target on one."""
-    return isinstance(score, str) and bool(re.search("distance_to_optimum|suboptimality", score))
+    return isinstance(score, str) and any(name in score for name in ERRORS)
 
 
 def measures_optimum(run: object) -> bool:

@@ -78,8 +78,8 @@ def tune(
     If the best learning rate lies at an end of the grid, dsgd widens the grid. A learning rate next to one that failed
     is skipped, with a warning if it scores best, unless `confirm_on` confirms it.
 
-    Runs with the metric `optimum` hold nothing out, and are scored by their final `distance_to_optimum_replicas_mean`.
-    If their steps have no randomness, the best learning rate wins even next to one that failed.
+    By default, runs with the metric `optimum` hold nothing out, and are scored by their final squared distance to the
+    optimum. If their steps have no randomness, the best learning rate wins even next to one that failed.
 
     For another hyperparameter, the best value without a diverged run wins. Its grid grows only by values that the run
     accepts, and by integers if all given values are integers.

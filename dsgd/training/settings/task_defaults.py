@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data.builtin.generated import Generated
@@ -14,16 +14,25 @@ FOLLOWING_TASK = ("model", "batch_size", "dtype")  # the settings beside `metric
 LEFT_TO_TASK = "_left_to_task"  # the attribute of a run with those of them that nobody has chosen
 
 
-def task_defaults(task: object) -> Mapping[str, Any]:
-    """Return the defaults of a task, or of the one that it wraps. It is an object, a name, or a mapping with a name."""
+def generated_kind(task: object) -> type[Generated] | None:
+    """Return the class of the convex problem that a task is or wraps. The task is an object, a name, or a mapping."""
     if isinstance(task, Mapping):
-        return task_defaults(task.get("name")) or task_defaults(task.get("source"))
+        name = task.get("name")
+        # The `source` of a custom task need not be a task.
+        wraps = isinstance(name, str) and "source" in task and is_built_in(TASKS.get(name, object))
+        return generated_kind(task["source"] if wraps else name)
     if isinstance(task, Task):
-        return task_defaults(task.data)
+        return generated_kind(task.data)
     kind: Any = TASKS.get(task, object) if isinstance(task, str) else type(task)
     if issubclass(kind, Generated):
-        return dict(kind.run_defaults)
-    return task_defaults(source_of(task)) if is_built_in(type(task)) else {}
+        return cast("type[Generated]", kind)
+    return generated_kind(source_of(task)) if is_built_in(type(task)) else None
+
+
+def task_defaults(task: object) -> Mapping[str, Any]:
+    """Return the settings of `Run` whose defaults a task replaces."""
+    kind = generated_kind(task)
+    return kind.run_defaults if kind else {}
 
 
 def with_task_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import count
-from typing import Any
+from typing import cast
 
 import numpy as np
 from scipy.special import expit
 
 import dsgd
+from dsgd.data.builtin.generated import Generated
 from dsgd.training.validation.fit import sampler_of
 from topologies.matrices import as_csr
 
@@ -21,7 +22,7 @@ Function = Callable[[np.ndarray], np.ndarray]  # of the replicas (n, d)
 
 
 @cache
-def solved_least_squares(source: Any) -> tuple[np.ndarray, ...]:
+def solved_least_squares(source: Generated) -> tuple[np.ndarray, ...]:
     """Return the inputs, labels, Hessian and optimum. A script computes them once for all runs on a problem."""
     train = source.load().train.in_float64()
     x, y = train.x, train.y[:, 0]
@@ -30,7 +31,7 @@ def solved_least_squares(source: Any) -> tuple[np.ndarray, ...]:
 
 
 @cache
-def solved_logistic(source: Any, decay: float) -> tuple[np.ndarray, ...]:
+def solved_logistic(source: Generated, decay: float) -> tuple[np.ndarray, ...]:
     """Return the inputs, the labels, and the optimum by Newton's method."""
     train = source.load().train.in_float64()
     x, y = train.x, train.y
@@ -44,7 +45,7 @@ def solved_logistic(source: Any, decay: float) -> tuple[np.ndarray, ...]:
 
 def least_squares(run: dsgd.Run, rng: np.random.Generator) -> tuple[Function, Function]:
     """Return the functions that give the replicas' gradients, and their three errors."""
-    x, y, hessian, optimum = solved_least_squares(run.task.data)
+    x, y, hessian, optimum = solved_least_squares(cast("Generated", run.task.data))
     n, d = run.n, x.shape[1]
 
     def gradients(w: np.ndarray) -> np.ndarray:
@@ -66,7 +67,7 @@ def least_squares(run: dsgd.Run, rng: np.random.Generator) -> tuple[Function, Fu
 
 def logistic(run: dsgd.Run, decay: float) -> tuple[Function, Function]:
     """Return those functions for logistic regression on equal shards."""
-    x, y, optimum = solved_logistic(run.task.data, decay)
+    x, y, optimum = solved_logistic(cast("Generated", run.task.data), decay)
     shards = np.array(sampler_of(run, run.task.data.load()).shards)
     inputs, labels = x[shards], y[shards]
 

@@ -65,6 +65,8 @@ def test_of_dsgds_own_data_the_first_are_taken():
         "validated_on",
         "resized",
         "hugging_face",
+        "least_squares",  # these two have numbers as labels, and are sampled
+        "synthetic",
     }:
         try:
             sources.append(DATASETS[name]())

@@ -13,7 +13,6 @@ import numpy as np
 
 from dsgd.data.builtin.generated import MOST_NUMBERS, Generated, check_parameters, digest_of, examples_of
 from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import SHUFFLED
 from dsgd.ensemble.kernels.criteria import HALF_SQUARED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
@@ -44,8 +43,6 @@ class Synthetic(Generated):
     noise: float = 0.0
     labels: Literal["numbers", "classes"] = "numbers"
     split: int | None = None
-
-    _order = SHUFFLED
 
     def __post_init__(self) -> None:
         check_parameters(self, scale=self.scale)

@@ -89,7 +89,8 @@ class ConvexProblem:
         decay = x.new_full((x.shape[1],), weight_decay)
         if not self.decays_bias:
             decay[inputs:] = 0
-            decay *= names[0] in layout.weight_names  # weights with one axis count as a bias
+            if names[0] not in layout.weight_names:  # weights with one axis count as a bias
+                decay.zero_()
         is_quadratic = isinstance(self.network.criterion, str) and self.network.criterion in QUADRATIC
         f = LinearLoss(x, shares[used], decay, lambda z: loss(z, y), outputs, is_quadratic)
         return Minimum(f, places)

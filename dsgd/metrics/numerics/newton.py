@@ -152,7 +152,9 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
         KnobError: f has no minimum, is not convex, or is not smooth enough for Newton's method.
     """
     at = Expansion(f, f.x.new_zeros(f.outputs, f.x.shape[1]))
-    flat, size, previous = FlatDirections(at), abs(f(at.w)), math.inf
+    flat = FlatDirections(at)
+    size = abs(f(at.w))
+    previous = math.inf
     for _ in range(MOST_STEPS):
         step = _newton_step(at, flat)
         decrease = -float((at.gradient * step).sum())

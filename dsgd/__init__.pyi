@@ -226,6 +226,7 @@ def train(
     rounds: int | None = ...,
     local_epochs: float | None = ...,
     evaluation: Literal["auto", "full", "light"] = ...,
+    tokens: float | None = ...,
     n: int | None = ...,
     lr: float | None = ...,
 ) -> Result: ...
@@ -300,6 +301,7 @@ def sweep(
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
+    tokens: _Swept[float | None] | range = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -369,6 +371,7 @@ def sweep(
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
+    tokens: _Swept[float | None] | range = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -384,7 +387,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "topology", "twins"]] = EACH,
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "tokens", "topology", "twins"]] = EACH,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -447,6 +450,7 @@ def tune(
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
+    tokens: _Swept[float | None] | range = ...,
     n: _Swept[int | None] | range = ...,
 ) -> Tuned: ...
 @overload
@@ -545,6 +549,7 @@ def equivalence(
     rounds: _Swept[int | None] | range = ...,
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
+    tokens: _Swept[float | None] | range = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Found: ...

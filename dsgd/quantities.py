@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 HIGHER, LOWER = 1, -1
-UNITS = ("epoch", "round")  # the columns that count the progress of a run beside its steps
+# The columns that count the progress of a run beside its steps, each with the setting that gives a length in it.
+UNITS = {"epoch": "epochs", "round": "rounds", "tokens": "tokens"}
 BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
 BEST = "best."  # before a column's name: its value at the best step
 FULL_EPSILON = "full_length_epsilon"
@@ -34,6 +35,7 @@ RESULT_COLUMNS = (  # a printed `Result`
     "train_loss_mean_model",
     "test_loss_mean_model",
     "test_accuracy_mean_model",
+    "perplexity_mean_model",
     "consensus_distance",
     "epsilon",
 )
@@ -44,6 +46,7 @@ OWN_TEST_COLUMNS = (  # added with `own_tests`
 PROGRESS_COLUMNS = {  # a progress line
     SUBOPTIMALITY: "suboptimality",
     "test_accuracy_mean_model": "test accuracy",
+    "perplexity_mean_model": "perplexity",
     "train_loss_mean_model": "train loss",
     "running_loss": "running loss",
 }
@@ -152,7 +155,7 @@ QUANTITIES = {
     "span_overlap|xi_in_top|tail_share|replicas_share": Quantity(0, 0, 1, "share"),
     "cosine": Quantity(0, -1, 1),
     "^(full_length_)?epsilon$": Quantity(0, 0),
-    "^round$": Quantity(0, 0),
+    "^(round|tokens)$": Quantity(0, 0),
     "step|epoch|lr|seconds|message_age|variance|norm|residual|rank|lipschitz|temperature|information": Quantity(0, 0),
 }
 

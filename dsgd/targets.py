@@ -252,6 +252,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError("got 'epoch' for runs whose data dsgd cannot load, or that have none; expected step")
     if column == "round":
         raise InputError("got 'round' for runs whose rounds differ in length, or are not known; expected step")
+    if column == "tokens":
+        raise InputError("got 'tokens' for runs without a text that dsgd can load and count; expected step")
     if column == SECONDS:
         ways = "--network wan, in Python results.on('wan'), or Run(network='wan') before the training"
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")

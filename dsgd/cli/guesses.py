@@ -37,6 +37,7 @@ SCALARS = (
     "steps",
     "epochs",
     "rounds",
+    "tokens",
     "batch_size",
     "local_steps",
     "local_epochs",

@@ -88,7 +88,7 @@ class Encoding:
         source_classes: The source's number of each class, if the classes were numbered anew; else empty.
     """
 
-    reader: Literal["arrays", "table", "libsvm", "frame", "frame_column"] = "arrays"
+    reader: Literal["arrays", "table", "libsvm", "frame", "frame_column", "characters"] = "arrays"
     columns: Sequence[InputColumn] = ()
     layout: TableLayout = TableLayout()
     first_index: int = 1

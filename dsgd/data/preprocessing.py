@@ -35,7 +35,8 @@ class Preprocessing:
         input_shape: The shape of one input of the model.
         dtype: The type of the inputs, "float32" or "float64".
         targets: The label type, such as "classes" or "numbers".
-        classes: The label that each output of the model stands for; empty for a regression.
+        classes: The label that each output of the model stands for, such as a text file's characters; empty for a
+            regression.
         encoding: The means, standard deviations, categories and fill values.
 
     >>> import dsgd
@@ -62,6 +63,7 @@ class Preprocessing:
         Args:
             rows: A data frame, a dict for one row, a list of such dicts, or a dict of columns. Columns may have any
                 order, and the label may be absent. The task `table` also takes a file, and `libsvm` only a file.
+                A run on a text file takes a string, and returns its tokens (1, characters).
             options: For a table: the lines to `skip` above it, and `header`, `separator` or `decimal` where they
                 differ from the training table's.
 
@@ -70,6 +72,8 @@ class Preprocessing:
         """
         import torch
 
+        if self.encoding.reader == "characters":
+            return torch.tensor([self._tokens(rows)])
         x = self._read(rows, options)
         per_channel = (*x.shape[1:2], 1, 1)  # such a scale fits images of any size
         shapes = {np.shape(scale.mean) for scale in self.encoding.scales} - {per_channel}
@@ -107,6 +111,14 @@ class Preprocessing:
             raise InputError(f"outputs: got the class {unknown[0]}; expected 0 to {len(self.classes) - 1}")
         return np.array(self.classes)[indices]
 
+    def _tokens(self, text: object) -> list[int]:
+        if not isinstance(text, str) or not text:
+            raise bad_value("rows", text, "a string of one or more characters")
+        tokens = {character: token for token, character in enumerate(self.classes)}
+        if unknown := set(text) - tokens.keys():
+            raise InputError(f"rows: got the character {min(unknown)!r}; expected only those of the run's text")
+        return [tokens[character] for character in text]
+
     def _read(self, rows: Any, options: Mapping[str, Any]) -> Array:
         """Return the inputs as the reader of the run's data makes them."""
         encoding = self.encoding
@@ -139,7 +151,7 @@ def preprocessing_of(data: DataSet, dtype: str) -> Preprocessing:
     targets = "binary" if data.criterion == BINARY else data.targets
 
     classes: list[Any] = []
-    if targets in ("classes", "soft"):
+    if targets in ("classes", "soft") or encoding.reader == "characters":
         classes = list(data.description.classes or range(data.classes))
         if encoding.reader in ("table", "libsvm") and all(INTEGER.fullmatch(str(name)) for name in classes):
             classes = [int(name) for name in classes]

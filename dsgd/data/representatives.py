@@ -29,11 +29,13 @@ class Order:
         train_shuffled: The training examples are in random order.
         test_shuffled: The test and validation examples are.
         chronological: A validation set should follow the training examples, as in a stream.
+        holds_out_last: It does so even if the examples seem sorted.
     """
 
     train_shuffled: bool = False
     test_shuffled: bool = False
     chronological: bool = False
+    holds_out_last: bool = False
 
 
 SHUFFLED = Order(train_shuffled=True, test_shuffled=True)

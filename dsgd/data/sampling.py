@@ -73,6 +73,11 @@ class Sampler:
         return self.batch_size if self.shards is None else min(self.batch_size, len(self.shards[replica]))
 
     @property
+    def examples_per_step(self) -> int:
+        """Return the number of examples in the mini-batches of all replicas."""
+        return sum(map(self.size_of, range(self.n)))
+
+    @property
     def smallest(self) -> int:
         """Return the number of examples in the smallest mini-batch."""
         return min([self.batch_size, *map(len, self.shards or ())])

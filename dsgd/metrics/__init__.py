@@ -28,6 +28,7 @@ from dsgd.metrics.smoothing import Smoothing
 from dsgd.metrics.spectrum import SpectralDensity
 from dsgd.metrics.stability import StabilityEdge
 from dsgd.metrics.step_rule import StepRule
+from dsgd.metrics.token_loss import TokenLoss
 from dsgd.metrics.uncertainty import Uncertainty
 
 METRICS: dict[str, type[Metric]] = {
@@ -55,6 +56,7 @@ METRICS: dict[str, type[Metric]] = {
     "spectrum": SpectralDensity,
     "head_curvature": HeadCurvature,
     "optimum": Optimum,
+    "token_loss": TokenLoss,
 }
 
 __all__ = [
@@ -89,6 +91,7 @@ __all__ = [
     "Split",
     "StabilityEdge",
     "StepRule",
+    "TokenLoss",
     "Uncertainty",
     "Values",
     "gradient_comparison",

@@ -123,7 +123,7 @@ def _module_class() -> type[nn.Module]:
 
         def forward(self, x: Tensor) -> Tensor:
             tokens, noise = (x, None) if x.dim() == 2 else (x[..., 0], x[..., 1:])
-            x = self.embedding.weight[tokens.long()] + self.position
+            x = self.embedding.weight[tokens.long()] + self.position[: tokens.shape[1]]
             x = x if noise is None else x + noise
             for k, block in enumerate(self.blocks, start=1):
                 last_alone = k == len(self.blocks) and not self.causal  # no other output is used

@@ -83,9 +83,9 @@ class Column:
 
 
 def axis_of(configs: Iterable[Mapping[str, Any]]) -> str:
-    """Return the column on the x-axis of these runs' curves: the epoch or round if all count those, else the step."""
+    """Return the column on the x-axis of these runs' curves: the unit that all their lengths have, else the step."""
     lengths = {*map(unit_of, configs)}
-    return next((unit for unit in UNITS if lengths == {f"{unit}s"}), "step")
+    return next((unit for unit, budget in UNITS.items() if lengths == {budget}), "step")
 
 
 def columns(rows: Iterable[Mapping[str, Any]], twins: Sequence[str] = (), x: str = "step") -> list[Column]:

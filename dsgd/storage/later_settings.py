@@ -2,7 +2,7 @@
 
 from typing import Any
 
-LENGTHS = ("steps", "epochs", "seconds", "rounds")
+LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
 OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation")
 OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
 OF_MESSAGES = ("links", "attack", "aggregation")
@@ -46,4 +46,5 @@ LATER_SETTINGS: dict[str, Any] = {
     "rounds": None,
     "local_epochs": None,
     "evaluation": "auto",
+    "tokens": None,
 }

@@ -175,11 +175,16 @@ class RunFolder:
             flush_file(self.path / name)
 
     def extend(
-        self, steps: int, epochs: float | None = None, seconds: float | None = None, rounds: int | None = None
+        self,
+        steps: int,
+        epochs: float | None = None,
+        seconds: float | None = None,
+        rounds: int | None = None,
+        tokens: float | None = None,
     ) -> None:
         """Raise the steps in the run's configuration, or the budget that is given, which comes to so many steps."""
         config = read_config(self.path)
-        budgets = {"epochs": epochs, "seconds": seconds, "rounds": rounds}
+        budgets = {"epochs": epochs, "seconds": seconds, "rounds": rounds, "tokens": tokens}
         length = budgets.get(unit := unit_of(budgets), steps)
         # The event comes first, because a resume identifies the checkpoints of the shorter run by it.
         self.event("extended", **{"steps": steps, unit: length}, before=config[unit])

@@ -88,8 +88,8 @@ def test_no_error_contradicts_the_corrected_command(dsgd_command, typed, wrong):
 
 
 def test_a_hint_keeps_the_options_that_it_cannot_correct():
-    hint = hint_lines(GROUP, ["train", "--tokens", "5", "--nodes", "4", "-m"])[0]
-    assert hint == "Did you mean: dsgd run --tokens 5 n=4 -m"
+    hint = hint_lines(GROUP, ["train", "--flops", "5", "--nodes", "4", "-m"])[0]
+    assert hint == "Did you mean: dsgd run --flops 5 n=4 -m"
 
 
 def test_a_hint_names_what_it_cannot_correct(dsgd_command):
@@ -116,9 +116,9 @@ def test_no_hint_changes_the_meaning(typed):
 @pytest.mark.parametrize(
     ("typed", "help_text"),
     [
-        ("run task=digits tokens=5", "tokens: unknown key"),
-        ("run task=digits --tokens 5", "No such option: --tokens"),
-        ("run task=text task.file=a.txt", "expected one of domain, context"),
+        ("run task=digits flops=5", "flops: unknown key"),
+        ("run task=digits --flops 5", "No such option: --flops"),
+        ("run task=text task.url=a.txt", "expected one of domain, context"),
         ("run task=digits --mu 0.1", "dsgd has no FedProx"),
         ("run task=digits algorithm=fedprox", "dsgd does not have this method"),
         ("run task=digits algorithm=fedavg", "FedAvg is algorithm=adapt_then_combine"),
@@ -220,7 +220,7 @@ def names():
     [
         ("dsgd.train(callbacks=[print], logger='wandb')", "dsgd.train(track=['wandb'], observers=[...])"),
         ("dsgd.train({'nodes': 4, 'momentum': 0.9})", "dsgd.train(n=4, optimizer={'momentum': 0.9})"),
-        ("dsgd.train(nodes=4, tokens=5)", "dsgd.train(n=4, tokens=5)? "),
+        ("dsgd.train(nodes=4, flops=5)", "dsgd.train(n=4, flops=5)? "),
         ("dsgd.train(algorithm='atc')", "adapt_then_combine"),
         ("dsgd.sweep(nodes=[2, 3], task=(train, test))", "dsgd.sweep(n=[2, 3], task=(..., ...))?"),
         ("dsgd.sweep(nodes=2, topology=dsgd.named(a='ring'))", "dsgd.sweep(n=2, topology=...)?"),
@@ -247,14 +247,14 @@ def test_a_wrong_call_names_the_right_one(names, typed, hint):
 @pytest.mark.parametrize(
     ("typed", "help_text"),
     [
-        ("dsgd.train(tokens=5)", "tokens is no setting of a run; help(dsgd.Run)"),
+        ("dsgd.train(flops=5)", "flops is no setting of a run; help(dsgd.Run)"),
         ("dsgd.train(eval_batch_size=64)", "eval_batch_size is no setting of a run"),
         ("dsgd.train(task='femnist')", "expected one of"),
         ("dsgd.train(topology='undirected_ring')", "expected"),
         ("dsgd.train(data={'name': 'digits', 'train_size': 500})", "is no setting of a run"),
         ("dsgd.train(n=2, steps=1).plot('validation_accuracy')", "validation_accuracy"),
-        ("dsgd.Run(tokens=5)", "tokens is no setting of a run"),
-        ("dsgd.train(task={'name': 'text', 'file': 'a.txt'})", "expected one of domain, context"),
+        ("dsgd.Run(flops=5)", "flops is no setting of a run"),
+        ("dsgd.train(task={'name': 'text', 'url': 'a.txt'})", "expected one of domain, context"),
         ("dsgd.tune(dsgd.named(a='ring'), lr=[1, 2])", "Pass each setting by its keyword"),
         ("dsgd.tune([dsgd.Run()], lr=[1, 2])", "Pass one Run"),
         ("dsgd.tune(lr=[1, 2], metric='test_loss')", "--minimize"),

@@ -119,7 +119,13 @@ MEASURED = {
 
 
 def test_the_measured_metrics_cover_the_registry():
-    assert set().union(*MEASURED.values()) == METRICS.keys() - {"drift", "features", "optimum", "perplexity"}
+    assert set().union(*MEASURED.values()) == METRICS.keys() - {
+        "drift",
+        "features",
+        "optimum",
+        "perplexity",
+        "token_loss",
+    }
 
 
 @pytest.mark.slow

@@ -154,7 +154,8 @@ def test_a_message_has_the_bytes_of_the_cpus(name):
     assert name in ("qsgd", "int8", "quantized") or on_gpu.pack().cpu().equal(on_cpu.pack())
 
 
-@pytest.mark.parametrize("name", [name for name in KINDS["metric"].table if name != "optimum"])  # see test_optimum.py
+# test_optimum.py and test_language_models.py have the other two.
+@pytest.mark.parametrize("name", [name for name in KINDS["metric"].table if name not in ("optimum", "token_loss")])
 def test_a_metric(small, name):
     """But for the scores of noise that is drawn on the device."""
     costly = "smoothing", "stability_edge", "uncertainty", "spectrum", "equivalence", "preconditioned", "landscape"

@@ -22,11 +22,11 @@ OWN = {
     "uncertainty": {"scales": (1.0,)},
     "equivalence": {"scales": (1.0, 0.5, 0.25)},
 }
-# Drift needs a model with prototypes, features one of two layers, and optimum a linear one.
+# Drift needs a model with prototypes, features one of two layers, optimum a linear one, and token_loss a text.
 SMALL_METRICS = {
     name: kind(**{f.name: SMALL[f.name] for f in fields(kind) if f.name in SMALL} | OWN.get(name, {}))
     for name, kind in METRICS.items()
-    if name not in ("drift", "features", "optimum")
+    if name not in ("drift", "features", "optimum", "token_loss")
 }
 
 

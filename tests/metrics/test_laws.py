@@ -25,8 +25,8 @@ FEWER = {
     "stability_edge": {"products": 4, "replicas": False},
     "spectrum": {"products": 4},
 }
-# `optimum` needs a linear model, and has its laws in tests/convex.
-SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items() if name != "optimum"}
+# `optimum` needs a linear model and `token_loss` a text. They have their laws in tests/convex and tests/language.
+SMALL = {name: kind(**FEWER.get(name, {})) for name, kind in METRICS.items() if name not in ("optimum", "token_loss")}
 
 
 @pytest.fixture(scope="module")

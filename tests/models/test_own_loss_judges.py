@@ -98,6 +98,8 @@ NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's l
         (Language(shifts=True, penalty=1e-3), COPIED, {"read": {"labels": "next_token"}}, shifted, KEPT),
         (Language(shifts=False), COPIED, {"read": {"labels": "next_token"}}, shifted, None),
         (Language(shifts=True), NEXT, {}, unshifted, None),
+        (Language(shifts=True, penalty=1e-2), NEXT, {}, unshifted, "input tokens with labels='next_token'"),
+        (Language(shifts=False, penalty=1e-2), COPIED, {"read": {"labels": "next_token"}}, shifted, "to `targets`"),
         (Language(shifts=True), REVERSED, {}, unshifted, KEPT),
     ],
 )

@@ -619,6 +619,16 @@ def cosine(steps, lr, warmup, floor, final):
     return [lr * factor for factor in warming(warmup, floor)] + falling
 
 
+def wsd(steps, lr, warmup, floor, final, cooldown):
+    length = min(round(cooldown * steps), steps - warmup)
+    falling = scheduled(length, lr, "LinearLR", {"start_factor": 1.0, "end_factor": final, "total_iters": length})
+    return [lr * factor for factor in warming(warmup, floor)] + [lr] * (steps - warmup - length) + falling
+
+
+def linear_in_epochs(steps, lr, warmup_epochs, cooldown):
+    return wsd(steps, lr, steps_in(warmup_epochs), 0.1, 0.0, cooldown)
+
+
 def steps_in(epochs):
     return math.ceil(epochs * 48 / (4 * 6))  # the cases' examples, replicas and batch size
 

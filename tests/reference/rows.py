@@ -235,6 +235,8 @@ ROWS = {
         row("multistep/epochs", eq.multistep_in_epochs, lr=0.1, warmup_epochs=1.2, milestone_epochs=[2, 3.5, 9]),
         row("multistep/from zero", eq.multistep_from_zero, lr=0.1, warmup=3, floor=0.4, from_zero=True),
         row("cosine/epochs", eq.cosine_in_epochs, lr=0.1, warmup_epochs=1.5),
+        row("wsd", eq.wsd, lr=0.1, warmup=2, floor=0.2, final=0.3, cooldown=0.45),
+        row("wsd/epochs", eq.linear_in_epochs, lr=0.1, warmup_epochs=1.5, cooldown=1.0),
         row("torch", eq.scheduled, lr=0.1, kind="CosineAnnealingWarmRestarts", options={"T_0": 4, "eta_min": 0.02}),
         row(
             "torch/epochs",

@@ -192,7 +192,7 @@ def test_validation_0_trains_on_all_examples_and_hides_the_test_set(dsgd_command
 
 def test_every_metric_that_reads_the_test_set_is_known():
     readers = {kind for kind in METRICS.values() if "snapshot.test" in getsource(getmodule(kind))}
-    assert readers == {METRICS["accuracy"], METRICS["merging"], *TEST_METRICS}
+    assert readers == {METRICS["accuracy"], METRICS["merging"], METRICS["token_loss"], *TEST_METRICS}
     x = torch.randn(24, 3, generator=torch.Generator().manual_seed(0))
     train, *tests = (TensorDataset(part, torch.arange(8) % 2) for part in x.split(8))
     run = dsgd.Run(model="linear", n=2, batch_size=2, steps=1, metrics=["accuracy", "merging"], twins=["centralized"])

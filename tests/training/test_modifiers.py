@@ -34,7 +34,7 @@ NO_MODIFIERS = {
     "the problem": "task model loss augment batch_size gradient_noise seed starts pretraining",
     "a part of the plain step": "topology local_steps gossip optimizer learning_rate lr_scaling",
     "read by no training pass": "running_statistics",
-    "the length": "steps epochs seconds early_stopping",
+    "the length": "steps epochs tokens seconds early_stopping",
     "the arithmetic": "dtype micro_batch_size precision compile plain fusion deterministic",
     "the rounds": "rounds local_epochs",
     "the twins": "twins fair_twins borrow_preconditioner",

@@ -19,13 +19,17 @@ MARKS = {
 }
 
 
-def read_text(file: Path) -> str:
-    """Read a file's text. Raise ValueError if it is not in the encoding that it marks, else UTF-8."""
+def encoding_of(file: Path) -> str:
+    """Return the codec that a file's byte-order mark names, else that of UTF-8. Each drops the mark."""
     with file.open("rb") as opened:
         start = opened.read(4)
-    encoding = next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
+    return next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
+
+
+def read_text(file: Path) -> str:
+    """Read a file's text. Raise ValueError if it is not in the encoding that it marks, else UTF-8."""
     try:
-        return file.read_text(encoding)
+        return file.read_text(encoding_of(file))
     except UnicodeDecodeError:
         raise InputError("got another encoding; expected UTF-8 text: save it as UTF-8") from None
 

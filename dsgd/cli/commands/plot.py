@@ -39,7 +39,8 @@ def plot(
         typer.Option(
             "--x",
             metavar="NAME",
-            help="step (default), epoch, round, bytes, seconds, another column, a setting such as n, or spectral_gap.",
+            help="step (default), epoch, round, tokens, bytes, seconds, another column, a setting such as n, or "
+            "spectral_gap.",
         ),
     ] = None,
     width: Annotated[

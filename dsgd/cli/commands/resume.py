@@ -25,7 +25,8 @@ def resume(
     overrides: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[backend.x=y]...", help="Another backend or checkpointing; more steps, epochs, rounds or seconds."
+            metavar="[backend.x=y]...",
+            help="Another backend or checkpointing; more steps, epochs, rounds, tokens or seconds.",
         ),
     ] = None,
     strict: Annotated[

@@ -144,7 +144,7 @@ def _of_run(found: Facts) -> str:
     folder = Path(found["folder"])
     if label := run_labels([folder]).get(folder):
         head["settings"] = label
-    for budget in ("epochs", "rounds"):
+    for budget in ("epochs", "rounds", "tokens"):
         if amount := found.get("config", {}).get(budget):
             head[budget] = amount
     if seconds := found.get("config", {}).get("seconds"):

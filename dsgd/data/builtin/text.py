@@ -1,4 +1,4 @@
-"""Text data for language models: five domains that come with Python, as windows of characters and the next character.
+"""Text data for language models: a user's file, or five domains that come with Python, as windows of tokens.
 
 A sixth domain needs Debian's package bible-kjv. They stand in for the domains of a large corpus, some of them similar
 and some very different.
@@ -12,7 +12,7 @@ import re
 import subprocess
 import unicodedata
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -21,9 +21,12 @@ from typing import Literal
 import numpy as np
 import numpy.typing as npt
 
+from dsgd.data.builtin.text_files import FileWindows, read_windows
+from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order
-from dsgd.errors import bad_value
+from dsgd.declarations import LATER_FIELD
+from dsgd.errors import bad_value, check_least
 
 CHARACTERS = "\n" + "".join(map(chr, range(32, 127)))  # all others become "?"
 SEGMENT, HELD_OUT = 4000, 400  # characters, and how many of them at the end are for tests
@@ -97,16 +100,19 @@ _DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 @dataclass(frozen=True)
 class Text:
-    """Text for language models: windows of characters, each labelled by the next character.
+    """Text for language models: windows of characters or tokens, from your file or from a built-in domain.
 
-    The texts are those of the installed Python, and change with it. Of every 4,000 characters the first nine tenths are
-    for training, the rest for testing.
+    A file is cut into windows that do not overlap, with the next token as the label of each position. Its last tenth is
+    the test set. The domains are texts of the installed Python, and change with it. Of every 4,000 characters of a
+    domain the first nine tenths are for training, the rest for testing.
 
     - `domain`: prose, docstrings, code, names, tables, or all of them in turn ("all"); bible and all_and_bible need
       Debian's package bible-kjv
-    - `context`: the characters of a window
-    - `train_size`, `test_size`: the number of windows, taken evenly from each domain
-    - `labels`: the character after the "last" position, or after "each" one, for the model gpt
+    - `context`: the tokens of a window
+    - `train_size`, `test_size`: the number of windows, taken evenly from each domain; of a file, at most so many
+    - `labels`: the character after the "last" position, or after "each" one, for the model gpt; a file has "each"
+    - `file`: UTF-8 text, whose characters are the tokens, or uint16 tokens in a .bin file; in place of `domain`
+    - `test_file`: a second file of the same format, as the test set
     """
 
     domain: str = "prose"
@@ -114,28 +120,60 @@ class Text:
     train_size: int = 100_000
     test_size: int = 4_000
     labels: Literal["last", "each"] = "last"
+    file: str | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
+    test_file: str | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
 
-    _order = Order(chronological=True)
+    @property
+    def _order(self) -> Order:
+        return Order(chronological=True, holds_out_last=reads_file(self))
 
     def __post_init__(self) -> None:
         if self.domain not in (allowed := (*DOMAINS, *WHERE_INSTALLED, *TOGETHER)):
             raise bad_value("domain", self.domain, f"one of {', '.join(allowed)}")
-        if not 1 <= self.context < HELD_OUT:
+        if reads_file(self):
+            _prepare_file(self)
+        elif not 1 <= self.context < HELD_OUT:
             raise bad_value("context", self.context, f"1 to {HELD_OUT - 1} characters")
         if self.labels not in ("last", "each"):
             raise bad_value("labels", self.labels, "one of last, each")
         for name in ("train_size", "test_size"):
             if getattr(self, name) < 1:
                 raise bad_value(name, getattr(self, name), "at least 1 window")
+        if _is_given(self, "test_file") and not reads_file(self):
+            raise bad_value("test_file", self.test_file, "it only beside file")
 
     def load(self) -> DataSet:
         """Load the windows, x (N, context) tokens as float32 and y (N,) or (N, context).
 
         Raises:
             FileNotFoundError: Python lacks the sources of its library, or the bible is not installed.
-            ValueError: There are fewer windows than asked for.
+            ValueError: There are fewer windows than asked for, or a file has another format.
         """
-        return _load(self)
+        return windows_of(self).data if reads_file(self) else _load(self)
+
+
+def reads_file(source: object) -> bool:
+    """Return True for the task text with a `file`."""
+    return isinstance(source, Text) and _is_given(source, "file")
+
+
+def _is_given(text: Text, name: str) -> bool:
+    """Return True if a parameter is set. A subclass that was written for dsgd 0.6 may have its own of that name."""
+    return vars(text).get(name) is not None and text.__dataclass_fields__[name].metadata == LATER_FIELD
+
+
+def _prepare_file(text: Text) -> None:
+    check_least(text, context=1)
+    if text.domain != Text.domain:
+        raise bad_value("domain", text.domain, "no domain beside a file")
+    vars(text).update(file=str(text.file), labels="each")
+    if text.test_file is not None:
+        vars(text).update(test_file=str(text.test_file))
+
+
+def windows_of(text: Text) -> FileWindows:
+    """Read the windows of a task with a `file`, or take them from memory."""
+    return read_windows(text.file, text.test_file, text.context, text.train_size, text.test_size, versions_of(text))
 
 
 @lru_cache(maxsize=16)
@@ -144,7 +182,8 @@ def _load(spec: Text) -> DataSet:
     parts = [_tokens(domain)[: len(_tokens(domain)) // SEGMENT * SEGMENT].reshape(-1, SEGMENT) for domain in domains]
     train = _examples([part[:, :-HELD_OUT] for part in parts], spec, "train_size")
     test = _examples([part[:, -HELD_OUT:] for part in parts], spec, "test_size")
-    return DataSet(train, test, len(CHARACTERS), _digest(*WHERE_INSTALLED.keys() & {*domains}), tokens=True)
+    digest = _digest(*WHERE_INSTALLED.keys() & {*domains})
+    return DataSet(train, test, len(CHARACTERS), digest, tokens=True, open_classes=spec.labels == "each")
 
 
 def _examples(parts: list[Tokens], spec: Text, knob: str) -> Examples:

@@ -100,7 +100,7 @@ class HeldOut(ValidationSplit):
         y = whole.train.y
         order = order_of(self.source)
         if self._rule.legacy or loads_legacy() or order.train_shuffled or order.chronological:
-            tested = representatives(y, self.size, in_blocks(y), last=True)
+            tested = representatives(y, self.size, in_blocks(y) and not order.holds_out_last, last=True)
         else:
             tested = seeded_sample(len(y), self.size)
         # Random examples are other data than the last ones, which a stored run may have been trained without.

@@ -141,8 +141,11 @@ def outputs_in(found: Any, item: int | str | None = None) -> Tensor:
         found = found["out"]
     found = found["logits"] if isinstance(found, Mapping) and "logits" in found else getattr(found, "logits", found)
     if not hasattr(found, "detach"):
-        kind = type(found).__name__
+        got = f"a {type(found).__name__} as outputs"
+        if isinstance(found, tuple | list):
+            shapes = [str(tuple(one.shape)) for one in found if hasattr(one, "shape")]
+            got += f", with tensors of shape {' and '.join(shapes)}" if shapes else ""
         wanted = "a tensor (B, classes), or an object with logits, or several values of which only one has that shape"
-        raise KnobError("model", f"got a {kind} as outputs; expected {wanted}")
+        raise KnobError("model", f"got {got}; expected {wanted}")
     logits: Tensor = found
     return logits

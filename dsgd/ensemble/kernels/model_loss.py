@@ -1,4 +1,4 @@
-"""Take the loss that a module returns when it is given `labels`, as the models of Hugging Face do.
+"""Take the loss that a module returns for `labels`, as Hugging Face's models do, or for `targets`, as nanoGPT does.
 
 The labels travel to the module behind the inputs, in one row an example, so that the kernels need not know of them.
 The outputs are (B, 2): the loss of the whole pass, once for each example, and how right each prediction is.
@@ -11,12 +11,20 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from dsgd.ensemble.kernels.arguments import Call, trimmed
-from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of
+from dsgd.ensemble.kernels.arguments import Call, parameter_names, trimmed
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, padded
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
+
+LABELS, TARGETS = "labels", "targets"  # the parameters of `forward` that may take the labels
+
+
+def label_parameter(module: nn.Module) -> str | None:
+    """Return the parameter by which the module's `forward` takes labels; None if it names neither."""
+    names = parameter_names(module)
+    return next((name for name in (LABELS, TARGETS) if name in names), None)
 
 
 @dataclass(frozen=True)
@@ -31,6 +39,8 @@ class ModelLoss:
         shifted: The data hold these labels shifted already, so they are shifted back.
         predicts: The module also returns logits, of which there is an accuracy.
         together: The examples of a measurement's pass, if the loss is no mean over examples or tokens; else 0.
+        parameter: The parameter of `forward` that takes the labels.
+        drops_last: The last position has no label and stays out of the pass, since not every module ignores -100.
     """
 
     shapes: tuple[tuple[int, ...], ...]
@@ -40,6 +50,8 @@ class ModelLoss:
     shifted: bool = False
     predicts: bool = False
     together: int = 0
+    parameter: str = LABELS
+    drops_last: bool = False
 
     def packed(self, x: Tensor, y: Tensor) -> Tensor:
         """Return inputs and labels side by side, (..., B, numbers). An x that has its labels stays as it is."""
@@ -51,10 +63,12 @@ class ModelLoss:
         return torch.cat([x.reshape(*batch, -1), y.reshape(*batch, -1).to(x.dtype)], dim=-1)
 
     def predicted(self, y: Tensor) -> Tensor:
-        """Return the label that the logits of each position predict."""
+        """Return the label that the logits of each position predict. A module that shifts has none for the last."""
         from torch.nn.functional import pad
 
-        return pad(y[..., 1:], (0, 1), value=IGNORED) if self.causal and not self.shifted else y
+        if not self.causal:
+            return y
+        return pad(y[..., :-1] if self.shifted else y[..., 1:], (0, 1), value=IGNORED)
 
     def __call__(self, call: Call, module: Callable[..., Any], packed: Tensor) -> Tensor:
         """Return the outputs (B, 2). The predictions are only judged in a pass without gradients."""
@@ -75,17 +89,39 @@ class ModelLoss:
         import torch
         from torch.nn.functional import pad
 
-        ordered, named = call.unpacked(x)
+        ordered, named = call.unpacked(x[:, :-1] if self.drops_last else x)
         labels, counts = y.clone(), None
         if self.targets == "positions":
             labels = pad(y[:, :-1], (1, 0), value=IGNORED) if self.shifted else labels
             # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
             counts, second = (self.predicted(y) != IGNORED).any(), torch.arange(y.shape[1], device=y.device) == 1
             labels = labels.where(counts | ~second, 0)
+        if self.drops_last:
+            labels = labels[:, :-1].contiguous()
         shape = call.layout.label_shape
-        named["labels"] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
-        loss, logits = _loss_in(module(*ordered, **(trimmed(named) if call.trims else named)))
-        return loss if counts is None else loss * counts, None if logits is None else call.layout(logits, len(x))
+        named[self.parameter] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
+        loss, logits = _loss_and_logits(module(*ordered, **(trimmed(named) if call.trims else named)))
+        if loss is None:
+            loss = self._loss_of_logits(logits, labels)
+        if counts is not None:
+            loss = loss * counts
+        if logits is None:
+            return loss, None
+        if self.drops_last and logits.dim() == 3:
+            logits = padded(logits, y.shape[1])
+        return loss, call.layout(logits, len(x))
+
+    def _loss_of_logits(self, logits: Tensor | None, labels: Tensor) -> Tensor:
+        """Return the cross-entropy of a language model that returns only logits for its `targets`."""
+        from torch.nn.functional import cross_entropy
+
+        is_language_model = self.parameter == TARGETS and self.targets == "positions"
+        if is_language_model and logits is not None and logits.shape[:-1] in (labels.shape, (labels.numel(),)):
+            return cross_entropy(logits.flatten(0, -2), labels.flatten())
+        given = "no loss" if logits is None else f"outputs of shape {tuple(logits.shape)}"
+        wanted = "one number for the mini-batch: alone, in a tuple, or as `loss` in a mapping or an object"
+        got = f"of_model, and a model that returns {given} when given {self.parameter}"
+        raise KnobError("loss", f"got {got}; expected {wanted}")
 
     def _unpacked(self, packed: Tensor) -> tuple[Tensor, Tensor]:
         """Return inputs and labels. A pass that only moves statistics or compares modules has none, and gets zeros."""
@@ -98,18 +134,20 @@ class ModelLoss:
         return x, y.long() if self.targets in ("classes", "positions") else y
 
 
-def _loss_in(found: Any) -> tuple[Tensor, Tensor | None]:
-    """Return the loss and any logits out of what a module returned."""
+def _loss_and_logits(returned: Any) -> tuple[Tensor | None, Tensor | None]:
+    """Return the first scalar among a module's results, and the first of the other results if that is a tensor."""
     import torch
 
-    if isinstance(found, Mapping):
-        loss, logits = found.get("loss"), found.get("logits")
-    elif isinstance(found, tuple | list) and not hasattr(found, "loss"):
-        loss, logits = (*found, None, None)[:2]
+    if isinstance(returned, Mapping):
+        items = [returned[key] for key in ("loss", "logits") if key in returned]
+    elif hasattr(returned, "loss") or hasattr(returned, "logits"):
+        items = [getattr(returned, key, None) for key in ("loss", "logits")]
+    elif isinstance(returned, tuple | list):
+        items = [*returned]
     else:
-        loss, logits = getattr(found, "loss", found), getattr(found, "logits", None)
-    if not isinstance(loss, torch.Tensor) or loss.numel() != 1:
-        given = f"outputs of shape {tuple(loss.shape)}" if isinstance(loss, torch.Tensor) else "no loss"
-        wanted = "one number for the mini-batch: alone, as `loss` in a mapping or an object, or first in a tuple"
-        raise KnobError("loss", f"got of_model, and a model that returns {given} when given labels; expected {wanted}")
-    return loss.reshape(()), logits if isinstance(logits, torch.Tensor) else None
+        items = [returned]
+
+    items = [item for item in items if item is not None]
+    loss = next((item for item in items if isinstance(item, torch.Tensor) and item.numel() == 1), None)
+    logits = next((item for item in items if item is not loss), None)
+    return None if loss is None else loss.reshape(()), logits if isinstance(logits, torch.Tensor) else None

@@ -31,6 +31,7 @@ class ModelOutputs:
         kind: The meaning of the outputs.
         normalized: The probabilities sum to 1 over the classes.
         changes_in_evaluation: The outputs are logits in training mode, and probabilities in evaluation mode.
+        alone: All values beside the `item` are None.
     """
 
     tokens: bool = False
@@ -39,6 +40,7 @@ class ModelOutputs:
     kind: OutputKind = "logits"
     normalized: bool = False
     changes_in_evaluation: bool = False
+    alone: bool = False
 
 
 @dataclass(frozen=True)

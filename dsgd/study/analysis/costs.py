@@ -20,7 +20,7 @@ Cell = TypeVar("Cell")
 Targets = float | str | Sequence[float | str]
 
 SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
-NAMES = {"step": "steps", "epoch": "epochs", "round": "rounds", "bytes_sent": "bytes"}
+NAMES = {"step": "steps", **UNITS, "bytes_sent": "bytes"}
 DIGITS = 3
 
 
@@ -39,8 +39,9 @@ def with_targets(
     others = [outcome(runs, name, percent) for name in measured if name not in SPENT]
     there = [column for column in COSTS.values() if any(column in row for rows in runs for row in rows)]
     # A custom metric's column of that name would come later in a row.
-    if all([*rows[0]][:2] == ["step", "round"] for rows in runs if rows) and any(runs):
-        there.insert(0, "round")
+    for unit in ("round", "tokens"):
+        if all([*rows[0]][:2] == ["step", unit] for rows in runs if rows) and any(runs):
+            there.insert(0, unit)
     costs = [outcome(runs, name) for name in [name for name in measured if name in SPENT] or there]
     found = [*others]
     for asked in [targets] if isinstance(targets, str) or not isinstance(targets, Sequence) else targets:

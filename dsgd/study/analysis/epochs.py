@@ -1,4 +1,4 @@
-"""Find the epochs or rounds of a run that was given in another unit, and so has not recorded them."""
+"""Find the epochs, rounds or tokens of a run that was given in another unit, and so has not recorded them."""
 
 from __future__ import annotations
 
@@ -41,6 +41,9 @@ def _steps_per(unit: str, folder: Path, run: Run | None) -> Fraction | int | Non
         return steps_per(run, unit)
     if unit == "round":
         return steps_per(partial_run(folder, ["topology", "local_steps"]), unit)
+    if unit == "tokens":
+        n = read_record(folder).config["topology"]["n"]
+        return steps_per(partial_run(folder, ["task", "batch_size", "seed"], n=n), unit)
     epoch = _recorded(read_record(folder))
     return epoch.steps if epoch else None
 

@@ -93,7 +93,7 @@ def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str]
     value, known = float(number) / (100 if per_cent else 1), quantity_in([*runs], column)
     if not known.least <= value <= known.most:
         raise InputError(f"got {asked!r}; expected a target from {known.least:g} to {known.most:g}, or one with %")
-    costs = f"{cost}s" if cost in ("step", *UNITS) else in_print(cost)
+    costs = "steps" if cost == "step" else UNITS.get(cost) or in_print(cost)
     quantity = quantity_in([*runs], cost)
     warn_if_only_final(runs, column)
     target = Target(column, 1 if relation == ">" else -1, value)
@@ -108,7 +108,7 @@ def goal_in_print(target: Target, percent: bool) -> str:
 
 
 def units_named(*asked: str) -> list[str]:
-    """Return those of the columns `epoch` and `round` that these columns or targets need."""
+    """Return those of the columns `epoch`, `round` and `tokens` that these columns or targets need."""
     words = {word for text in asked for word in str(text).removeprefix(BEST).split()}
     return [unit for unit in UNITS if unit in words]
 

@@ -543,7 +543,7 @@ class Results(Mapping[Key, History]):
         return self._with_units("epoch")
 
     def _with_units(self, *asked: str) -> Results:
-        """Return the runs with the columns `epoch` and `round`, as far as these columns or targets name them."""
+        """Return the runs with those of the columns `epoch`, `round` and `tokens` that these texts name."""
         if not (units := units_named(*asked)):
             return self
         from dsgd.study.analysis.epochs import with_units
@@ -623,9 +623,9 @@ class Results(Mapping[Key, History]):
         Args:
             columns: The metrics, one panel each; by default the averaged model's test accuracy. A per-node metric, such
                 as "replica_test_accuracies", shows the nodes' mean and range; `hue="node"` shows each node.
-            x: The x-axis: "step", "epoch", "round", "bytes", "seconds", another column, a setting such as "n", or the
-                topology's "spectral_gap". Seconds are simulated wall-clock time, from `on` or the runs' `network`. Each
-                network gets a panel.
+            x: The x-axis: "step", "epoch", "round", "tokens", "bytes", "seconds", another column, a setting such as
+                "n", or the topology's "spectral_gap". Seconds are simulated wall-clock time, from `on` or the runs'
+                `network`. Each network gets a panel.
             out: A PDF, SVG or PNG file to write.
             width: The figure's width in inches. The default is 3.25, one column of many papers, or 6.75 with `col` or
                 several networks.

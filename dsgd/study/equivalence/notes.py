@@ -208,9 +208,9 @@ def _of_run_length(plan: Plan) -> Iterator[str]:
     """Say that several batch sizes train for equal steps, and so for unequal epochs."""
     run = plan.run
     yield f"Every batch size gets the same {run.steps} steps, so a larger one sees more examples."
-    for budget in ("epochs", "local_epochs"):
-        if epochs := run._budgets[budget]:
-            yield f"{budget}={epochs} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
+    for budget in ("epochs", "local_epochs", "tokens"):
+        if amount := run._budgets[budget]:
+            yield f"{budget}={amount} holds at batch_size={run.batch_size}. For equal epochs, sweep batch_size instead."
 
 
 def _of_reference(plan: Plan, arm: Arm, rows: Sequence[Row]) -> Iterator[str]:

@@ -15,7 +15,8 @@ from dsgd.data import DataSource, HeldOut, IndexLists
 from dsgd.data.derived.held_out import HeldOutRows, HeldOutSplit
 from dsgd.data.files.table_examples import Rows
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
-from dsgd.metrics import Accuracy
+from dsgd.metrics import Accuracy, TokenLoss
+from dsgd.metrics.token_loss import light_windows
 from dsgd.quantities import DISTANCE
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
@@ -34,6 +35,7 @@ from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, with
 from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
 from dsgd.training.settings.run_fields import stopping_rule
+from dsgd.training.settings.task_defaults import text_file_of
 from dsgd.training.validation.fit import check as check_run
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
@@ -295,8 +297,9 @@ class TuningJob:
         if self.maximize or self.minimize:
             return replace(run, **changes)
         # Tuning reads the first row and the last one of the mean model.
-        accuracy = Accuracy(every=run.steps, replicas=False)
-        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(accuracy,))
+        kind = TokenLoss if text_file_of(run.task) else Accuracy
+        score = kind(every=run.steps, replicas=False)
+        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(score,))
 
     def _data_of(self, run: Run) -> DataSource:
         """Return a run's data with validation examples in place of the test set, unless none are held out."""
@@ -309,6 +312,8 @@ class TuningJob:
         train = data.train
         examples = len(train)
         size = max(1, round(amount * examples)) if amount < 1 else int(amount)
+        if self.validation is None and (text := text_file_of(run.task)):
+            size = min(size, light_windows(text.context))
         if size >= examples:
             raise bad_value("validation", amount, f"fewer than the {examples:,} training examples")
         # A table's examples are shuffled and keep their numbers already.

@@ -1,4 +1,4 @@
-"""Learning rate schedules: constant, multistep and cosine, and a linear warm-up for any schedule."""
+"""Learning rate schedules: constant, multistep, cosine and WSD, and a linear warm-up for any schedule."""
 
 from __future__ import annotations
 
@@ -238,6 +238,36 @@ class Cosine:
 
 
 @dataclass(frozen=True)
+class Wsd(Cosine):
+    """Warmup-stable-decay: linear warm-up, a constant learning rate, and a linear decay until the end of the run.
+
+    Source: Hägele et al. 2024, arXiv 2405.18392, whose cooldown of a fifth is the default.
+
+    - `lr`: the learning rate after the warm-up
+    - `warmup`: the number of steps of the warm-up
+    - `floor`: the learning rate at step 0, as a fraction of `lr`
+    - `final`: the learning rate at the end, as a fraction of `lr`
+    - `warmup_epochs`: the epochs of the warm-up, in place of `warmup`
+    - `cooldown`: the fraction of the run over which the learning rate decays; with 1, all steps after the warm-up
+    """
+
+    cooldown: float = 0.2
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not 0 <= self.cooldown <= 1:
+            raise bad_value("cooldown", self.cooldown, "a number in [0, 1], a fraction of the run")
+
+    def at(self, step: int, steps: int) -> float:
+        _check_in_steps(self)
+        start = max(self.warmup, steps - round(self.cooldown * steps))
+        if step < start:
+            return self.lr * _warm_up(step, self.warmup, self.floor)
+        progress = (step - start) / max(1, steps - start)
+        return self.lr * (1 - (1 - self.final) * progress)
+
+
+@dataclass(frozen=True)
 class Warmup:
     """A schedule whose first learning rates are multiplied by a factor that rises linearly from `floor` to 1.
 
@@ -316,4 +346,5 @@ LEARNING_RATES: dict[str, type[LearningRate]] = {
     "multistep": Multistep,
     "cosine": Cosine,
     "torch": TorchScheduler,
+    "wsd": Wsd,
 }

@@ -209,6 +209,8 @@ class Translation:
             return OTHER_KEY[kind], value
         if kind == "task" and value.endswith((".csv", ".tsv", ".parquet")):
             self.notes.append(f"A table is read by task=table task.file={value}.")
+        if kind == "task" and value.endswith((".txt", ".bin")):
+            self.notes.append(f"A text for a language model is read by task=text task.file={value}.")
         if kind not in self.components or not re.fullmatch(r"[-\w,]+", value) or value == "null":
             return key, option_value(key, value)
         names = [*self.components[kind], *(self.components["topology.schedule"] if key == "topology" else ())]
@@ -226,7 +228,8 @@ class Translation:
             if name in names and key in (kind, kind.removesuffix(".graph"), "topology.schedule"):
                 self.notes.append(row.note)
                 return name
-        self.notes.append(rows[0].note or f"{word} belongs to another setting: {rows[0].ours}.")
+        row = next((row for row in rows if f" {kind}=" in row.note), rows[0])
+        self.notes.append(row.note or f"{word} belongs to another setting: {row.ours}.")
         return word
 
 

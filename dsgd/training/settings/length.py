@@ -1,7 +1,7 @@
 """The length of a run and of its communication rounds, and the settings that follow from them.
 
-A run with epochs, local epochs or seconds learns its steps from data and model, when they are first read. So making,
-comparing and describing it needs no data set.
+A run with epochs, local epochs, tokens or seconds learns its steps from data and model, when they are first read. So
+making, comparing and describing it needs no data set.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ from numbers import Real
 from typing import Any
 
 from dsgd.data import NoData
+from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.errors import KnobError, bad_value
 from dsgd.metrics import Accuracy, Consensus, Metric, RunningLoss
 from dsgd.training.settings.run_subclasses import later_setting
+from dsgd.training.settings.task_defaults import text_file_of
 from dsgd.training.task import Task, mini_batches
 from topologies.arguments import about
 
@@ -27,9 +29,10 @@ BUDGETS = {  # each with the fields that follow from it
     "epochs": ("steps", "measure_every"),
     "seconds": ("steps",),
     "rounds": ("steps", "measure_every"),
+    "tokens": ("steps", "measure_every"),
     "local_epochs": ("local_steps",),
 }
-LENGTHS = ("steps", "epochs", "seconds", "rounds")
+LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
 # Each is a number of steps, and the budgets that stand in its place. A new one replaces the others.
 ALTERNATIVES = (LENGTHS, ("local_steps", "local_epochs"))
 LIGHT_INTERVALS = 10  # the fewest between the evaluations of a run with evaluation=light
@@ -75,7 +78,23 @@ def epoch_of(task: Task, n: int, batch_size: int | None, seed: int) -> Epoch:
     with about("task"):
         data = task.data.load()
     batches = mini_batches(task, data, n, batch_size, seed)
-    return Epoch(Fraction(batches.examples, sum(map(batches.size_of, range(n)))))
+    return Epoch(Fraction(batches.examples, batches.examples_per_step))
+
+
+def tokens_per_step(task: Task, n: int, batch_size: int | None, seed: int) -> int:
+    """Return the tokens in the mini-batches of all replicas. Raise KnobError unless every step has as many."""
+    with about("task"):
+        data = task.data.load()
+    if data.targets != "positions" or data.label_shape:
+        wanted = "steps or epochs, or a text with a label for each token, as task.file and task.labels=each give it"
+        raise KnobError("tokens", f"got tokens for a task without such labels; expected {wanted}")
+    if data.train.y[:, :-1].min(initial=0) == IGNORED:  # the last token of a row may have no successor
+        wanted = "steps or epochs, or rows of one length without masked labels"
+        raise KnobError(
+            "tokens", f"got tokens for padded or masked texts, whose steps differ in them; expected {wanted}"
+        )
+    context: int = data.train.y.shape[1]
+    return mini_batches(task, data, n, batch_size, seed).examples_per_step * context
 
 
 def local_steps_of(local_epochs: float, task: Task, n: int, batch_size: int | None, seed: int) -> int:
@@ -107,18 +126,19 @@ def counts_interval(run: Any) -> bool:
 
 
 def evaluates_lightly(run: Any) -> bool:
-    """True with `evaluation=light`, and by default for a run by epochs or rounds."""
+    """True with `evaluation=light`, and by default for a run by epochs, rounds or tokens."""
     return counts_interval(run) and later_setting(run, "evaluation") != "full"
 
 
 def counted_interval(run: Any, usual: int) -> int:
     """Return the default of `measure_every` where it follows from the length. Runs by steps have the `usual` one."""
-    if later_setting(run, "rounds") is not None:
+    is_language_run = later_setting(run, "tokens") is not None or text_file_of(run.task) is not None
+    if later_setting(run, "rounds") is not None and not is_language_run:
         return int(run.local_steps)
     if _evaluates_each_epoch(run):
         return max(1, round(run.epoch.steps))
     interval: int = max(1, run.steps // LIGHT_INTERVALS)
-    if run.epochs is None:
+    if run.epochs is None and not is_language_run:
         interval = min(interval, usual)
     # Inside a communication round the replicas drift apart, and the curves would zigzag.
     length: int = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
@@ -206,6 +226,6 @@ def _read_budget(name: str, amount: object) -> float:
         raise bad_value(name, amount, "a number greater than 0")
     if float(amount).is_integer():
         return int(float(amount))
-    if name == "rounds":
+    if name in ("rounds", "tokens"):
         raise bad_value(name, amount, "a whole number")
     return float(amount)

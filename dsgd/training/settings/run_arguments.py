@@ -42,10 +42,10 @@ if TYPE_CHECKING:
     NamedAugmentation = Literal["crop", "cutout", "flip", "mixup"] | str | Mapping[str, Any]
     NamedGossip = Literal["adaptive", "once", "partial", "phases", "repeated", "until"] | str | Mapping[str, Any]
     NamedGradient = Literal["asam", "average_direction", "average_direction_sam", "csam", "decor", "dp_sgd", "fisher_sam", "gsam", "imb_sam", "look_sam", "m_sam", "plain", "random_direction", "rsgs", "sam", "spectral_sam", "ssam", "tram", "unified_sam", "usam", "vasso", "weight_diversity"] | str | Mapping[str, Any]
-    NamedLearningRate = Literal["constant", "cosine", "multistep", "torch"] | str | Mapping[str, Any]
+    NamedLearningRate = Literal["constant", "cosine", "multistep", "torch", "wsd"] | str | Mapping[str, Any]
     NamedLinks = Literal["lossy", "on_off", "participation", "reliable", "table", "together"] | str | Mapping[str, Any]
     NamedLoss = Literal["binary_cross_entropy", "cross_entropy", "label_smoothing", "of_model", "of_task"] | str | Mapping[str, Any]
-    NamedMetric = Literal["accuracy", "class_accuracy", "consensus", "curvature", "drift", "equivalence", "explained", "features", "gauges", "gauss_newton", "gradient_noise", "head_curvature", "landscape", "merging", "optimum", "perplexity", "preconditioned", "regulariser", "running_loss", "sharpness", "smoothing", "spectrum", "stability_edge", "uncertainty"] | str | Mapping[str, Any]
+    NamedMetric = Literal["accuracy", "class_accuracy", "consensus", "curvature", "drift", "equivalence", "explained", "features", "gauges", "gauss_newton", "gradient_noise", "head_curvature", "landscape", "merging", "optimum", "perplexity", "preconditioned", "regulariser", "running_loss", "sharpness", "smoothing", "spectrum", "stability_edge", "token_loss", "uncertainty"] | str | Mapping[str, Any]
     NamedModel = Literal["cnn", "cosine", "gpt", "imagenet_resnet", "linear", "mlp", "neural_lm", "quadratic", "quadratic_regression", "resnet18", "resnet20", "resnet8", "sim_bn", "transformer", "two_layer"] | str | Mapping[str, Any]
     NamedNetworkProfile = Literal["custom", "datacenter", "lan", "mobile", "wan"] | str | Mapping[str, Any]
     NamedOptimizer = Literal["adamw", "grouped", "lamb", "projected_sgd", "sgd", "torch"] | str | Mapping[str, Any]
@@ -108,12 +108,13 @@ class Settings(TypedDict, total=False):
     rounds: int | None
     local_epochs: float | None
     evaluation: Literal["auto", "full", "light"]
+    tokens: float | None
     n: int | None
     lr: float | None
 
 
 # Only a call with `**mapping` can supply `_unpacked`. A checker does not know its keys, so cannot check its values.
-AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "rounds": Any, "local_epochs": Any, "evaluation": Any, "n": Any, "lr": Any}, total=False)
+AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "rounds": Any, "local_epochs": Any, "evaluation": Any, "tokens": Any, "n": Any, "lr": Any}, total=False)
 
 
 class RunArguments:
@@ -174,6 +175,7 @@ class RunArguments:
             rounds: int | None = ...,
             local_epochs: float | None = ...,
             evaluation: Literal["auto", "full", "light"] = ...,
+            tokens: float | None = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

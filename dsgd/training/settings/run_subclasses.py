@@ -63,11 +63,11 @@ def keep_attributes(kind: type[Any]) -> None:
 
 
 def _declare_assigned(kind: Any) -> None:
-    """Make the settings of dsgd 0.6 attributes of a subclass that assigns them to itself, as dsgd 0.5 allowed."""
+    """Make the settings since dsgd 0.6 attributes of a subclass that assigns them to itself, as dsgd 0.5 allowed."""
     if "__dataclass_params__" in vars(kind):  # `slots=True` creates a class again, with a generated constructor
         return
     assigned, forced = _assignments(kind)
-    own = (assigned | forced) & {"rounds", "local_epochs", "evaluation"}
+    own = (assigned | forced) & {"rounds", "local_epochs", "evaluation", "tokens"}
     for name in own - {*vars(kind), *get_annotations(kind)}:
         setattr(kind, name, None)
     inherited = kind.__setattr__

@@ -1,4 +1,4 @@
-"""Give a run the defaults of its task: a convex problem brings a model, a dtype and a metric."""
+"""Give a run the defaults of its task: a convex problem and a text file each bring a model and metrics."""
 
 from __future__ import annotations
 
@@ -7,32 +7,56 @@ from typing import Any, cast
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data.builtin.generated import Generated
+from dsgd.data.builtin.text import Text, reads_file
 from dsgd.data.representatives import source_of
 from dsgd.training.task import TASKS, Task
 
-FOLLOWING_TASK = ("model", "batch_size", "dtype")  # the settings beside `metrics` for which a task may have defaults
+FOLLOWING_TASK = ("model", "batch_size", "dtype", "evaluation")  # beside `metrics`, a task may have defaults for these
 LEFT_TO_TASK = "_left_to_task"  # the attribute of a run with those of them that nobody has chosen
+TEXT_FILE_DEFAULTS = {
+    "model": {"name": "gpt"},
+    "evaluation": "light",
+    "metrics": ("consensus", "token_loss", "running_loss"),
+}
+
+
+def _innermost(task: object) -> tuple[type[Any], object]:
+    """Return the data set that a task is or wraps, after its class. Both are objects, names, or mappings."""
+    if isinstance(task, Task):
+        return _innermost(task.data)
+    if isinstance(task, Mapping):
+        name = task.get("name")
+        if not isinstance(name, str):
+            return _innermost(name)
+        kind = TASKS.get(name, object)
+        # The `source` of a custom task need not be a task.
+        return _innermost(task["source"]) if "source" in task and is_built_in(kind) else (kind, task)
+    if isinstance(task, str):
+        return TASKS.get(task, object), task
+    if is_built_in(type(task)) and source_of(task) is not None:
+        return _innermost(source_of(task))
+    return type(task), task
 
 
 def generated_kind(task: object) -> type[Generated] | None:
-    """Return the class of the convex problem that a task is or wraps. The task is an object, a name, or a mapping."""
-    if isinstance(task, Mapping):
-        name = task.get("name")
-        # The `source` of a custom task need not be a task.
-        wraps = isinstance(name, str) and "source" in task and is_built_in(TASKS.get(name, object))
-        return generated_kind(task["source"] if wraps else name)
-    if isinstance(task, Task):
-        return generated_kind(task.data)
-    kind: Any = TASKS.get(task, object) if isinstance(task, str) else type(task)
-    if issubclass(kind, Generated):
-        return cast("type[Generated]", kind)
-    return generated_kind(source_of(task)) if is_built_in(type(task)) else None
+    """Return the class of the convex problem that a task is or wraps."""
+    kind, _ = _innermost(task)
+    return kind if issubclass(kind, Generated) else None
+
+
+def text_file_of(task: Task) -> Text | None:
+    """Return the text with a `file` that a run's task is or wraps."""
+    _, source = _innermost(task)
+    return cast("Text", source) if reads_file(source) else None
 
 
 def task_defaults(task: object) -> Mapping[str, Any]:
     """Return the settings of `Run` whose defaults a task replaces."""
-    kind = generated_kind(task)
-    return kind.run_defaults if kind else {}
+    kind, source = _innermost(task)
+    names_file = kind is Text and isinstance(source, Mapping) and source.get("file") is not None
+    if names_file or reads_file(source):
+        return TEXT_FILE_DEFAULTS
+    return kind.run_defaults if issubclass(kind, Generated) else {}
 
 
 def with_task_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:

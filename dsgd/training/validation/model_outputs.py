@@ -61,6 +61,8 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
         outputs = returned[call.item]
 
     found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
+    if isinstance(returned, tuple | list):
+        found = replace(found, alone=sum(one is not None for one in returned) == 1)
     if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
         return found
     outputs = call.layout(outputs, len(x)).float()
@@ -159,11 +161,15 @@ def _fitting_item(data: DataSet, call: Call, returned: Any, examples: int) -> in
         return None
     positions = data.train.y.shape[1:] if data.targets == "positions" else ()
     wanted = (examples, *positions, data.outputs)
-    fitting = [
-        key
-        for key, one in returned.items()
-        if isinstance(one, torch.Tensor)
-        and one.is_floating_point()
-        and (call.layout(one, examples).shape == wanted or _is_single(data, one, examples))
-    ]
+    fitting, wider = [], []
+    for key, one in returned.items():
+        if not (isinstance(one, torch.Tensor) and one.is_floating_point()):
+            continue
+        shape = call.layout(one, examples).shape
+        if shape == wanted or _is_single(data, one, examples):
+            fitting.append(key)
+        elif shape[:-1] == wanted[:-1] and shape[-1] > data.outputs:
+            wider.append(key)
+    if not fitting and positions and data.open_classes:  # few texts have every token of the vocabulary
+        fitting = wider
     return fitting[0] if len(fitting) == 1 else None

@@ -78,7 +78,7 @@ def proposed_for(
     network = replace(proposed(module, criterion, x, call, data.targets), real=real)
     sizes = [size for size in (run.batch_size, run.micro_batch_size) if isinstance(size, int) and size]
     network = replace(network, pass_size=min(sizes, default=0), fusion=Fusion(later_setting(run, "fusion")))
-    own = model_loss_of(data) if criterion == OF_MODEL else None
+    own = model_loss_of(data, module) if criterion == OF_MODEL else None
     return replace(network, model_loss=own, by_token=data.targets == "positions" and (data.by_token or bool(own)))
 
 

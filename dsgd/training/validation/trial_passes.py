@@ -13,7 +13,7 @@ from dsgd.data.representatives import seeded_sample
 from dsgd.ensemble.kernels.arguments import MASK, naming_failures
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, losses_of
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.model_loss import ModelLoss
+from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
 from dsgd.errors import KnobError, bad_value
 
 if TYPE_CHECKING:
@@ -27,12 +27,18 @@ LOOKED_AT = 256  # training examples, among which the longest and the shortest a
 SAME, SAME_IN_16_BITS = 1e-4, 1e-2  # relative gaps that rounding explains
 
 
-def model_loss_of(data: DataSet) -> ModelLoss:
+def model_loss_of(data: DataSet, module: nn.Module) -> ModelLoss:
     """Return the way to hand these labels to a module. Labels that are the input tokens are for the module to shift."""
-    shapes, causal = (data.train.shape, data.test.shape), data.shifted or _follow_inputs(data, 0)
+    shapes = data.train.shape, data.test.shape
     if shapes[0] != shapes[1] and math.prod(shapes[0]) == math.prod(shapes[1]):
         raise bad_value("loss", "of_model", f"another, or one shape for the inputs of train and test: {shapes}")
-    return ModelLoss(shapes, data.train.y.shape[1:], data.targets, causal, data.shifted)
+    own = ModelLoss(shapes, data.train.y.shape[1:], data.targets, parameter=label_parameter(module) or LABELS)
+    if not data.shifted:
+        return replace(own, causal=_follow_inputs(data, 0))
+    if own.parameter == LABELS:
+        return replace(own, causal=True, shifted=True)
+    lacks_last = not data.arguments and bool((data.train.y[:, -1] == IGNORED).all())
+    return replace(own, drops_last=lacks_last)
 
 
 def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, batch_size: int) -> Network:
@@ -57,8 +63,11 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
         predicts = math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
+    # A module with fewer logits than labels, or with more, may rightly read the first label.
+    if (predicts or not own.shifted) and expects_other_shift(data, network, own, x, y):
+        raise _shift_error(own)
     if logits is not None and predicts and data.targets == "positions":
-        own = _with_shift(own, loss, logits, y, already=_follow_inputs(data, 1) and not data.shifted)
+        own = _with_shift(own, loss, logits, y)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
         own = _behind_prompt(own, torch.from_numpy(data.train.y))
     del logits
@@ -91,9 +100,7 @@ def share_of_inputs(data: DataSet, ahead: int) -> float:
     if data.targets != "positions" or data.label_shape:
         return 0.0
     rows = seeded_sample(len(data.train), LOOKED_AT)
-    x, y = data.train.x[rows], data.train.y[rows]
-    if data.arguments:
-        x = _argument(data, x, "input_ids" if "input_ids" in _names(data) else data.arguments[0].name)
+    x, y = input_tokens(data, rows), data.train.y[rows]
     if x.shape != y.shape:
         return 0.0
     labels = y[:, : y.shape[1] - ahead]
@@ -101,13 +108,48 @@ def share_of_inputs(data: DataSet, ahead: int) -> float:
     return float(same.mean()) if same.size else 1.0
 
 
-def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor, already: bool) -> ModelLoss:
-    """Compare the loss with the cross-entropy of labels that are one position off. They may be shifted `already`.
+def input_tokens(data: DataSet, rows: np.ndarray) -> np.ndarray:
+    """Return the tokens of some training examples, without their other inputs."""
+    x = data.train.x[rows]
+    if not data.arguments:
+        return x
+    return _argument(data, x, "input_ids" if "input_ids" in _names(data) else data.arguments[0].name)
 
-    Raises:
-        KnobError: The module does not shift next tokens, or shifts them twice.
+
+def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
+    """Return True if the labels are the next tokens, and the module's own loss would shift them twice or not at all.
+
+    A module that shifts its labels never reads the first one. That holds whatever else its loss contains.
     """
-    from torch.nn.functional import pad
+    are_next_tokens = data.shifted or (not own.causal and share_of_inputs(data, 1) > 0.5)
+    if not are_next_tokens or y.shape[1] < 2:
+        return False
+    as_given = replace(own, causal=False, shifted=False)
+    loss = returned(network, as_given, x, y)[0]
+
+    def reads_label(position: int) -> bool:
+        other = y.clone()
+        other[:, position] = (y[:, position] == 0).long()
+        return bool(returned(network, as_given, x, other)[0] != loss)
+
+    if own.shifted:
+        return reads_label(0)
+    # The loss of a head that starts at zero depends on no label.
+    return not reads_label(0) and reads_label(1)
+
+
+def _shift_error(own: ModelLoss) -> KnobError:
+    if own.shifted:
+        wanted = f"a model that shifts its labels, or takes the next tokens as `{TARGETS}`; or leave loss out"
+        return KnobError("loss", f"got of_model, whose loss rewards copying the input tokens; expected {wanted}")
+    wanted = "the input tokens with labels='next_token' in the reader; or leave loss out"
+    if own.parameter == TARGETS:
+        wanted = f"a model that takes `{TARGETS}` as they are; rename the parameter `{LABELS}` if it shifts them"
+    return KnobError("loss", f"got of_model, which shifts labels that are shifted already; expected {wanted}")
+
+
+def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor) -> ModelLoss:
+    """Return the way without a shift, if the labels are the input tokens and the loss is their cross-entropy."""
 
     def gap(labels: Tensor) -> float:
         each, counts = losses_of("cross_entropy", "positions", logits.float(), labels), (labels != IGNORED).sum(dim=1)
@@ -117,12 +159,6 @@ def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor, already
     def fits(labels: Tensor) -> bool:
         return gap(labels) < min(SAME * abs(float(loss)), gap(own.predicted(y)) / 10)
 
-    if own.shifted and fits(pad(y[:, :-1], (1, 0), value=IGNORED)):
-        wanted = "a model that shifts its labels, as those of Hugging Face do; or leave loss out, and dsgd shifts them"
-        raise KnobError("loss", f"got of_model, whose loss rewards copying the input tokens; expected {wanted}")
-    if already and fits(pad(y[:, 1:], (0, 1), value=IGNORED)):
-        wanted = "labels that are the input tokens; or leave loss out"
-        raise KnobError("loss", f"got of_model, which shifts labels that are shifted already; expected {wanted}")
     # A module that restores its input, such as an encoder with a decoder, has the input tokens as labels too.
     return replace(own, causal=False) if own.causal and not own.shifted and fits(y) else own
 

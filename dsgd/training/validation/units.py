@@ -6,7 +6,7 @@ import math
 import warnings
 
 from dsgd.gossip.strategies import Adaptive
-from dsgd.metrics import Accuracy, Merging, Metric
+from dsgd.metrics import Accuracy, Merging, Metric, TokenLoss
 from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.recipe.torch_scheduler import warn_of_epochs
 from dsgd.training.run import Run
@@ -55,7 +55,7 @@ def _warn_of_drift(run: Run) -> None:
 
 def _accepts_drift(metric: Metric) -> bool:
     """True for a metric that measures the effect of the drift, or that is set to leave out the replicas."""
-    return isinstance(metric, Merging) or (isinstance(metric, Accuracy) and not metric.replicas)
+    return isinstance(metric, Merging) or (isinstance(metric, Accuracy | TokenLoss) and not metric.replicas)
 
 
 def _warn_of_sawtooth(run: Run, length: int) -> None:
@@ -73,6 +73,8 @@ def _warn_of_last_round(run: Run, length: int) -> None:
     nearest = whole + 1 if 2 * extra >= length or not whole else whole
     if whole and run.time_budget is not None:  # another length would spoil a comparison at equal times
         remedy = f"measure_every={length} also evaluates after the last gossip, at step {whole * length}"
+    elif later_setting(run, "tokens") is not None:
+        remedy = f"the nearest whole length is tokens={nearest * length * run._tokens_per_step}"
     elif has_pauses(run.topology):
         remedy = f"the nearest whole length is steps={nearest * length}"
     else:

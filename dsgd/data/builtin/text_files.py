@@ -1,0 +1,223 @@
+"""Cut a UTF-8 text or a file of uint16 tokens into windows that do not overlap, without holding the file in memory.
+
+Source of the formats: `prepare.py` of Karpathy's nanoGPT, and the shards of llm.c and modded-nanogpt.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+
+from dsgd.data.changes import Versions
+from dsgd.data.described import Description
+from dsgd.data.encoding import Encoding
+from dsgd.data.examples import DataSet, Examples
+from dsgd.ensemble.resources import host_memory
+from dsgd.errors import KnobError, bad_value
+from topologies.formats.texts import encoding_of
+
+SHARD_MAGIC, SHARD_HEADER = 20240520, 1024  # a shard's first int32, and the bytes before its tokens
+CHUNK = 2**22  # characters that are decoded at once
+CODE_POINTS = 0x110000
+BYTES_PER_TOKEN = 12  # of a float32 input and an int64 label
+INSPECTED_TOKENS = 1024
+
+Integers = npt.NDArray[np.integer]
+
+
+@dataclass(frozen=True)
+class _TokenFile:
+    """A file of `length` uint16 tokens behind a `header` of so many bytes."""
+
+    path: Path
+    header: int
+    length: int
+
+    def windows(self, starts: Iterable[int], width: int) -> Iterator[Integers]:
+        # The pages of a memory map would count as the process's memory.
+        with self.path.open("rb", buffering=0) as file:
+            for start in starts:
+                file.seek(self.header + 2 * start)
+                yield np.frombuffer(file.read(2 * width), "<u2")
+
+
+@dataclass(frozen=True)
+class _TextFile:
+    """A text of `length` characters. Each becomes the token at its code point in `tokens`."""
+
+    path: Path
+    length: int
+    tokens: Integers
+
+    def windows(self, starts: Iterable[int], width: int) -> Iterator[Integers]:
+        chunks = _chunks(self.path)
+        text, offset = "", 0  # the characters that have been decoded, from the file's character `offset` on
+        for start in starts:
+            while offset + len(text) < start + width:
+                passed = min(len(text), start - offset)
+                text = text[passed:] + next(chunks)
+                offset += passed
+            yield self.tokens[_code_points(text[start - offset : start - offset + width])]
+
+
+@dataclass(frozen=True)
+class _Part:
+    """The tokens of one split: those from `start` to before `stop` in a file."""
+
+    file: _TokenFile | _TextFile
+    start: int
+    stop: int
+
+    def count_windows(self, context: int) -> int:
+        return max(0, self.stop - self.start - 1) // context  # the last label is the token after the window
+
+
+@dataclass(frozen=True)
+class FileWindows:
+    """The windows that were taken from a file, and the number of training windows that it has."""
+
+    data: DataSet
+    available: int
+
+
+@lru_cache(maxsize=2)
+def read_windows(
+    file: str, test_file: str | None, context: int, train_size: int, test_size: int, versions: Versions
+) -> FileWindows:
+    """Read at most so many evenly spaced windows; `versions` keeps a changed file from being taken out of the cache.
+
+    Raises:
+        KnobError: A file is missing, has another format, or is too short for one window of each split.
+    """
+    paths = {"file": Path(file)}
+    if test_file is not None:
+        paths["test_file"] = Path(test_file)
+    files, characters = _open_files(paths)
+    parts = _split(files, context)
+
+    available = [part.count_windows(context) for part in parts]
+    counts = min(train_size, available[0]), min(test_size, available[1])
+    _check_memory(train_size, sum(counts) * context)
+    train, test = (_read_examples(part, context, count) for part, count in zip(parts, counts, strict=True))
+
+    digest = hashlib.sha256(f"{counts} {context} {characters}".encode())
+    for split in (train, test):
+        digest.update(split.x.data)
+        digest.update(split.y[:, -1].tobytes())
+    vocabulary = len(characters) or 1 + max(int(array.max()) for array in (train.x, train.y, test.x, test.y))
+
+    notes = [f"{vocabulary:,} characters" if characters else f"tokens below {vocabulary:,}"]
+    for name, count, total in zip(("training", "test"), counts, available, strict=True):
+        if count < total:
+            notes.append(f"{count:,} of the file's {total:,} {name} windows")
+    encoding = Encoding("characters" if characters else "arrays")
+    description = Description(classes=tuple(characters), notes=tuple(notes), encoding=encoding)
+    data = DataSet(
+        train,
+        test,
+        vocabulary,
+        digest.hexdigest(),
+        tokens=True,
+        description=description,
+        shifted=True,
+        open_classes=True,
+    )
+    return FileWindows(data, available[0])
+
+
+def _open_files(paths: dict[str, Path]) -> tuple[Sequence[_TokenFile | _TextFile], str]:
+    """Return the files for these parameters, and the sorted characters of texts; none for tokens."""
+    for key, path in paths.items():
+        if not path.is_file():
+            raise bad_value(key, str(path), "a file that exists")
+    are_tokens = {path.suffix.lower() == ".bin" for path in paths.values()}
+    if len(are_tokens) > 1:
+        raise bad_value("test_file", str(paths["test_file"]), "the format of file: two texts, or two .bin files")
+    if True in are_tokens:
+        return [_open_tokens(key, path) for key, path in paths.items()], ""
+
+    histograms = [_count_characters(key, path) for key, path in paths.items()]
+    occurs = np.any(histograms, axis=0)
+    tokens = np.cumsum(occurs) - 1
+    files = [
+        _TextFile(path, int(counts.sum()), tokens) for path, counts in zip(paths.values(), histograms, strict=True)
+    ]
+    return files, "".join(map(chr, np.flatnonzero(occurs)))
+
+
+def _open_tokens(key: str, path: Path) -> _TokenFile:
+    size = path.stat().st_size
+    if size % 2:
+        raise KnobError(key, f"got {path} with an odd number of bytes, {size:,}; expected uint16 tokens of two bytes")
+    is_shard = SHARD_MAGIC in np.fromfile(path, "<i4", 1)
+    header = SHARD_HEADER if is_shard else 0
+    first = np.fromfile(path, "<u2", INSPECTED_TOKENS, offset=header)
+    if len(first) > 1 and not first[1::2].any():
+        got = f"{path}, in which every second token is 0, as in int32 or int64"
+        raise KnobError(key, f"got {got}; expected uint16 tokens, as written by tokens.astype('uint16').tofile(path)")
+    return _TokenFile(path, header, max(0, size - header) // 2)
+
+
+def _count_characters(key: str, path: Path) -> Integers:
+    """Return the number of times that each code point occurs in a text."""
+    counts = np.zeros(CODE_POINTS, np.int64)
+    wanted = "text saved as UTF-8, or uint16 tokens in a .bin file"
+    try:
+        for chunk in _chunks(path):
+            counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)
+    except UnicodeDecodeError:
+        raise KnobError(key, f"got {path} in another encoding, such as Latin-1; expected {wanted}") from None
+    if counts[0]:
+        raise KnobError(key, f"got {path} with NUL characters, as in UTF-16 or a binary file; expected {wanted}")
+    return counts
+
+
+def _chunks(path: Path) -> Iterator[str]:
+    """Yield a text in pieces, without its byte-order mark, and with every line ending as one newline."""
+    with path.open(encoding=encoding_of(path)) as file:
+        while chunk := file.read(CHUNK):
+            yield chunk
+
+
+def _code_points(text: str) -> Integers:
+    return np.frombuffer(text.encode("utf-32-le"), "<u4")
+
+
+def _split(files: Sequence[_TokenFile | _TextFile], context: int) -> list[_Part]:
+    """Return the training and the test part. Without a second file, the last tenth is the test part."""
+    parts = [_Part(file, 0, file.length) for file in files]
+    wanted = f"more than {context:,}, the context"
+    if len(files) == 1:
+        cut = files[0].length * 9 // 10
+        parts = [_Part(files[0], 0, cut), _Part(files[0], cut, files[0].length)]
+        wanted = f"more than {10 * context:,}, so that its last tenth is longer than the context of {context:,}"
+    for key, part in zip(("file", "file" if len(files) == 1 else "test_file"), parts, strict=True):
+        if not part.count_windows(context):
+            unit = "characters" if isinstance(part.file, _TextFile) else "tokens"
+            raise KnobError(key, f"got {part.file.path} with {part.file.length:,} {unit}; expected {wanted}")
+    return parts
+
+
+def _check_memory(train_size: int, tokens: int) -> None:
+    size, room = BYTES_PER_TOKEN * tokens, (host_memory() or math.inf) / 2
+    if size > room:
+        got = f"{train_size:,} windows, and their {tokens:,} tokens take {size / 1e9:.3g} GB"
+        raise KnobError("train_size", f"got {got}; expected at most {room / 1e9:.3g} GB, half of the free memory")
+
+
+def _read_examples(part: _Part, context: int, count: int) -> Examples:
+    total = part.count_windows(context)
+    starts = (part.start + k * total // count * context for k in range(count))
+    x = np.empty((count, context), np.float32)
+    y = np.empty((count, context), np.int64)
+    for k, window in enumerate(part.file.windows(starts, context + 1)):
+        x[k] = window[:-1]
+        y[k] = window[1:]
+    return Examples(x, y)

@@ -1,0 +1,80 @@
+"""The test loss and perplexity of a language model, from one pass over a limited number of tokens."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, ClassVar
+
+from dsgd.errors import InputError
+from dsgd.metrics.accuracy import evaluate
+from dsgd.metrics.metric import Snapshot, Split, Values, check_every
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+    from dsgd.data import DataSet
+
+LIGHT_TOKENS = 2**17
+
+
+def light_windows(context: int) -> int:
+    """Return the most windows of a split that a light evaluation reads."""
+    return max(1, LIGHT_TOKENS // context)
+
+
+@dataclass(frozen=True)
+class TokenLoss:
+    """Test loss and perplexity of a language model. Runs on a text file have it in place of accuracy.
+
+    The columns are `test_loss_WHOSE` and `perplexity_WHOSE`, where WHOSE is mean_model or replicas_mean, and
+    `test_loss_replicas_worst` and `replica_test_losses`. Columns of a twin start with its name. A validation set adds
+    `validation_loss_mean_model`. A light evaluation reads at most 131,072 tokens of a split, and evaluates the replicas
+    only at the end.
+
+    - `every`: steps between evaluations (0: only at the end; None: the run's `measure_every`)
+    - `replicas`: False to leave out the replicas
+    """
+
+    by_workers: ClassVar[bool] = True
+
+    every: int | None = None
+    replicas: bool = True
+
+    def __post_init__(self) -> None:
+        check_every(self.every)
+
+    def check(self, data: DataSet, module: nn.Module) -> None:
+        """Raise InputError unless the task has a class at each position."""
+        if data.targets != "positions":
+            raise InputError("got a task without a label for each token; expected the metric accuracy or perplexity")
+
+    def __call__(self, snapshot: Snapshot) -> Values:
+        judged, peers = snapshot.judged(), snapshot.peers
+        test = _evaluated_part(snapshot, snapshot.test)
+        models = {"{}_mean_model": judged.mean}
+        for name, twin in judged.twins.items():
+            # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
+            models[f"{name}_{{}}"] = twin.like(peers.common(twin.matrix))
+
+        values: Values = {}
+        for column, params in models.items():
+            values |= _columns(column, evaluate(judged.network, params, test, peers)[0])
+        if snapshot.validation is not None:
+            validation = _evaluated_part(snapshot, snapshot.validation)
+            values["validation_loss_mean_model"] = float(evaluate(judged.network, judged.mean, validation, peers)[0])
+        if self.replicas and (snapshot.last or not snapshot.by_epochs):
+            losses = peers.joined(evaluate(judged.network, judged.replicas, test)[0])
+            values |= _columns("{}_replicas_mean", losses)
+            values |= {"test_loss_replicas_worst": float(losses.max()), "replica_test_losses": losses.tolist()}
+        return values
+
+
+def _evaluated_part(snapshot: Snapshot, split: Split) -> Split:
+    return split.sample(light_windows(math.prod(split.y.shape[1:]))) if snapshot.by_epochs else split
+
+
+def _columns(column: str, losses: Tensor) -> Values:
+    """Return the mean loss and the mean perplexity of some models with these losses (models,)."""
+    perplexities = losses.double().exp()
+    return {column.format("test_loss"): float(losses.mean()), column.format("perplexity"): float(perplexities.mean())}

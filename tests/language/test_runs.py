@@ -13,6 +13,7 @@ import torch
 from torch.nn.functional import cross_entropy
 
 import dsgd
+from dsgd.cli.results.sweep_page import metrics_of
 from dsgd.data import from_torch, with_validation
 from dsgd.errors import KnobError
 from dsgd.metrics import token_loss
@@ -128,6 +129,11 @@ def test_tokens_are_an_axis_and_a_cost_also_of_runs_by_steps(run, tmp_path):
     results = dsgd.load_runs(tmp_path / "runs")
     ends = [line.get_xdata()[-1] for line in results.plot("test_loss", x="tokens").axes[0].get_lines()]
     assert sorted(ends) == [20 * PER_STEP, 40 * PER_STEP]
+    own = dsgd.grid(lambda tokens: run.with_settings(steps=tokens), tokens=[2, 4])
+    line = dsgd.sweep(own, out=tmp_path / "own").plot("test_loss", x="tokens").axes[0].get_lines()[0]
+    assert [*line.get_xdata()] == [2, 4]
+    assert dsgd.load(tmp_path / "runs", run="plain").run.n == 4
+    assert "test_loss_mean_model" in metrics_of(results)
     assert "tokens to test loss" in str(results.tabulate("tokens until test_loss <= 2.8"))
 
 
@@ -143,10 +149,13 @@ def test_a_run_by_flags_is_extended_by_tokens_and_keeps_its_unit(run, dsgd_comma
 
 
 @pytest.mark.slow
-def test_workers_give_the_numbers_of_one_process(run):
+@pytest.mark.filterwarnings("error:There is a performance drop")
+def test_workers_give_the_numbers_of_one_process(run, capfd):
+    run = run.with_settings(model=LastPosition(), n=4, fusion="always")
     here, there = (dsgd.train(run, backend=backend) for backend in ("local", {"name": "processes", "actors": 2}))
     for column in ("tokens", "test_loss_mean_model", "perplexity_replicas_mean", "replica_test_losses"):
         assert there.history[-1][column] == pytest.approx(here.history[-1][column], rel=1e-4)
+    assert "performance drop" not in capfd.readouterr().err
 
 
 @pytest.mark.slow

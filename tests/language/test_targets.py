@@ -107,6 +107,40 @@ def test_labels_that_a_model_with_an_auxiliary_loss_would_shift_twice_or_never_a
         dsgd.train(task=text_task(tmp_path), model=models.NotShifting(penalty=0.1), loss="of_model", **SHORT)
 
 
+def test_a_model_that_returns_only_a_loss_of_unshifted_labels_does_not_learn_to_copy_silently(tmp_path):
+    class OnlyLoss(models.NotShifting):
+        def forward(self, idx, labels):
+            return super().forward(idx, labels)["loss"]
+
+    with pytest.raises(KnobError, match="copying the input tokens"):
+        dsgd.train(task=text_task(tmp_path), model=OnlyLoss(), **SHORT)
+    with pytest.warns(UserWarning, match="copying the input tokens"):
+        dsgd.train(task=from_torch(ROWS, ROWS, labels="next_token"), model=OnlyLoss(), **SHORT)
+
+
+def test_a_model_that_takes_labels_and_returns_a_scalar_behind_its_logits_keeps_the_tasks_loss():
+    class WithPenalty(models.Body):
+        def forward(self, idx, labels=None):
+            return self.logits(idx), self.query.weight.square().mean()
+
+    with pytest.warns(UserWarning, match="trains on item 0 alone"):
+        _, gap = beside_plain_loop(WithPenalty(len(CHARACTERS)), PAIRS, task_loss, {"labels": "tokens"})
+    assert gap < 1e-5
+
+
+def test_wide_hidden_states_are_not_taken_for_logits():
+    class WithStates(models.LastPosition):
+        def forward(self, idx, targets=None):
+            return *super().forward(idx, targets), self.words(idx).repeat(1, 1, 8)
+
+    assert beside_plain_loop(WithStates(), PAIRS, own_loss, {"labels": "tokens"})[1] < 1e-5
+
+
+class TwoLosses(models.LastPosition):
+    def packed(self, logits, loss):
+        return logits, logits.square().mean(), loss
+
+
 def test_a_head_that_starts_at_zero_is_not_taken_for_one_that_shifts():
     model = models.NotShifting()
     model.head.weight = torch.nn.Parameter(torch.zeros(24, 4))
@@ -131,6 +165,7 @@ def test_wider_logits_in_a_tuple_train_also_on_the_built_in_text():
     [
         ({"model": models.LossOnly(len(CHARACTERS))}, f"a vocabulary of at least {len(CHARACTERS) + 1} tokens"),
         ({"model": models.LastPosition(), "loss": "label_smoothing"}, r"shape \(2, 1, 24\).*leave loss out"),
+        ({"model": TwoLosses()}, "2 scalars; return one"),
         ({"model": "neural_lm"}, "use gpt"),
     ],
 )

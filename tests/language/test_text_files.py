@@ -54,7 +54,7 @@ def test_each_format_gives_the_texts_windows(name, content, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
-        ("latin.txt", TEXT.encode("latin-1"), "another encoding, such as Latin-1"),
+        ("latin.txt", TEXT.encode("latin-1"), "not UTF-8, but Latin-1"),
         ("unmarked.txt", b"a\0b\0" * 100, "NUL characters"),
         ("short.txt", TEXT[:80].encode(), "80 characters; expected more than 80"),
         ("empty.txt", b"", "0 characters"),
@@ -114,6 +114,11 @@ def test_sizes_are_upper_limits_that_take_evenly_spaced_windows(name, content, t
     assert some.sha256 != whole.sha256
 
 
+def test_a_mapping_takes_a_path(tmp_path):
+    task = text_task(tmp_path)
+    assert dsgd.Run(task=task | {"file": tmp_path / "input.txt"}) == dsgd.Run(task=task)
+
+
 def test_a_changed_file_is_read_again(tmp_path):
     assert load(tmp_path, TEXT.encode()).sha256 != load(tmp_path, (TEXT + "ring ring ring ").encode()).sha256
 
@@ -142,7 +147,7 @@ def test_a_subclass_keeps_its_own_file_and_an_old_pickle_has_none():
 @pytest.mark.slow
 def test_a_loaded_run_continues_a_prompt_without_its_file(tmp_path):
     task = text_task(tmp_path)
-    dsgd.train(task=task, n=2, batch_size=8, steps=40, optimizer="adamw", lr=0.01, out=tmp_path / "run")
+    dsgd.train(task=task, n=2, batch_size=8, tokens=5120, optimizer="adamw", lr=0.01, out=tmp_path / "run")
     (tmp_path / "input.txt").unlink()
     result = dsgd.load(tmp_path / "run")
     preprocessing = result.preprocessing

@@ -53,6 +53,8 @@ def metrics_of(results: Results) -> list[str]:
     """
     measured = {name: 0 for rows in results.values() for row in rows for name in row if number_in(row[name])}
     main = [name for name in ("perplexity_mean_model", *MAIN_COLUMNS) if name in measured][:1]
+    if "perplexity_mean_model" in main:
+        main.append("test_loss_mean_model")
     worst = [name for kind in ("accuracy", "loss") if (name := f"test_{kind}_replicas_worst") in measured][:1]
     known = [*main, "own_test_accuracy_replicas_mean", *worst, "consensus_distance", *SWEEP_COLUMNS]
     metrics = [name for name in measured if name not in (*BESIDE_METRICS, *UNITS, "lr", BYTES, SECONDS)]

@@ -173,7 +173,9 @@ def _count_characters(key: str, path: Path) -> Integers:
         for chunk in _chunks(path):
             counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)
     except UnicodeDecodeError:
-        raise KnobError(key, f"got {path} in another encoding, such as Latin-1; expected {wanted}") from None
+        raise KnobError(
+            key, f"got {path}, which is not UTF-8, but Latin-1 or binary, for example; expected {wanted}"
+        ) from None
     if counts[0]:
         raise KnobError(key, f"got {path} with NUL characters, as in UTF-16 or a binary file; expected {wanted}")
     return counts

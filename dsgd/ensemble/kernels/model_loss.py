@@ -7,9 +7,9 @@ The outputs are (B, 2): the loss of the whole pass, once for each example, and h
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from dsgd.ensemble.kernels.arguments import Call, parameter_names, trimmed
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, padded
@@ -100,7 +100,8 @@ class ModelLoss:
             labels = labels[:, :-1].contiguous()
         shape = call.layout.label_shape
         named[self.parameter] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
-        loss, logits = _loss_and_logits(module(*ordered, **(trimmed(named) if call.trims else named)))
+        returned = module(*ordered, **(trimmed(named) if call.trims else named))
+        loss, logits = _loss_and_logits(returned, self.parameter)
         if loss is None:
             loss = self._loss_of_logits(logits, labels)
         if counts is not None:
@@ -119,7 +120,7 @@ class ModelLoss:
         if is_language_model and logits is not None and logits.shape[:-1] in (labels.shape, (labels.numel(),)):
             return cross_entropy(logits.flatten(0, -2), labels.flatten())
         given = "no loss" if logits is None else f"outputs of shape {tuple(logits.shape)}"
-        wanted = "one number for the mini-batch: alone, in a tuple, or as `loss` in a mapping or an object"
+        wanted = "one number for the mini-batch: alone, as `loss` in a mapping or an object, or first in a tuple"
         got = f"of_model, and a model that returns {given} when given {self.parameter}"
         raise KnobError("loss", f"got {got}; expected {wanted}")
 
@@ -134,20 +135,31 @@ class ModelLoss:
         return x, y.long() if self.targets in ("classes", "positions") else y
 
 
-def _loss_and_logits(returned: Any) -> tuple[Tensor | None, Tensor | None]:
-    """Return the first scalar among a module's results, and the first of the other results if that is a tensor."""
+def _loss_and_logits(returned: Any, parameter: str) -> tuple[Tensor | None, Tensor | None]:
+    """Return the scalar loss and the logits among a module's results, each if it is there."""
     import torch
 
     if isinstance(returned, Mapping):
-        items = [returned[key] for key in ("loss", "logits") if key in returned]
-    elif hasattr(returned, "loss") or hasattr(returned, "logits"):
-        items = [getattr(returned, key, None) for key in ("loss", "logits")]
-    elif isinstance(returned, tuple | list):
-        items = [*returned]
+        loss, logits = returned.get("loss"), returned.get("logits")
+    elif isinstance(returned, tuple | list) and not hasattr(returned, "loss"):
+        # A module that takes `labels` and returns a scalar behind its logits trains on the logits.
+        items = _scalar_first(returned) if parameter == TARGETS else returned
+        loss, logits = (*items, None, None)[:2]
     else:
-        items = [returned]
+        loss, logits = getattr(returned, "loss", returned), getattr(returned, "logits", None)
+    if _is_scalar(loss):
+        return loss.reshape(()), logits if isinstance(logits, torch.Tensor) else None
+    return None, next((item for item in (loss, logits) if isinstance(item, torch.Tensor)), None)
 
-    items = [item for item in items if item is not None]
-    loss = next((item for item in items if isinstance(item, torch.Tensor) and item.numel() == 1), None)
-    logits = next((item for item in items if item is not loss), None)
-    return None if loss is None else loss.reshape(()), logits if isinstance(logits, torch.Tensor) else None
+
+def _scalar_first(items: Sequence[Any]) -> list[Any]:
+    scalars = [item for item in items if _is_scalar(item)]
+    if len(scalars) > 1:  # `naming_failures` adds the module's name
+        raise ValueError(f"it returns {len(scalars)} scalars; return one, or a dict with the whole loss as 'loss'")
+    return scalars + [item for item in items if not _is_scalar(item)]
+
+
+def _is_scalar(item: Any) -> TypeGuard[Tensor]:
+    import torch
+
+    return isinstance(item, torch.Tensor) and item.numel() == 1

@@ -11,13 +11,14 @@ import re
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import over_pieces
 from dsgd.ensemble.gpu_errors import is_fatal
+from dsgd.ensemble.kernels.criteria import OF_MODEL
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.fusion.plan import LEAST_INPUTS_ALONE, plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.interface import RowFunction
@@ -32,6 +33,14 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from dsgd.ensemble.kernels.fusion.survey import Survey
+
+
+@cache
+def _load_rules_for_losses() -> None:
+    """Make torch load vmap's rules for losses, as it does at the first `vmap`. A worker may not have called that."""
+    import torch
+
+    torch.func.vmap(torch.neg)(torch.zeros(1))
 
 
 @dataclass(frozen=True)
@@ -119,6 +128,8 @@ class Vmapped:
         """Call `take` for every block. Keep the replicas' buffers where they move."""
         network = self.network
         buffers, moved = buffers_of(network, p)
+        if network.criterion == OF_MODEL:
+            _load_rules_for_losses()
 
         def one_block(rows: slice) -> None:
             worker = free_worker(network, p.matrix)

@@ -193,7 +193,14 @@ def setting_on_x(results: Mapping[Key, History], x: str) -> str:
     """Return the keys' name of the setting that `x` spells; empty if `x` is none, such as the step."""
     measured = any(x in row for rows in results.values() for row in rows)
     name = x if measured else setting_name(results, x)
-    return name if any(name in dict(selectors(key)) for key in results) else ""
+    return name if _is_setting(results, name) else ""
+
+
+def _is_setting(results: Mapping[Key, History], name: str) -> bool:
+    """Return True if the runs differ in this setting. Runs with budgets of `tokens` have curves over that column."""
+    if name == "tokens" and any(name in row for rows in results.values() for row in rows):
+        return False
+    return any(name in dict(selectors(key)) for key in results)
 
 
 def over_seconds(results: Mapping[Key, History], x: str) -> bool:
@@ -224,7 +231,7 @@ def panel(
     """
     if look is None:
         look = Look()
-    over_setting = any(x in dict(selectors(key)) for key in results)
+    over_setting = _is_setting(results, x)
     setting = x if over_setting else ""
     arms = arms_of(results, **look.settings, x=[x] if over_setting else [])
     percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)

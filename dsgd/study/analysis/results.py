@@ -547,7 +547,10 @@ class Results(Mapping[Key, History]):
         if not (units := units_named(*asked)):
             return self
         from dsgd.study.analysis.epochs import with_units
+        from dsgd.study.analysis.panels import setting_on_x
 
+        if "tokens" in units and setting_on_x(self, "tokens"):  # an argument of the user's function
+            units.remove("tokens")
         found = {key: with_units(self[key], units, *self._recorded[key]) for key in self if key in self._recorded}
         return self._with(self._histories | found)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, Field, fields
 from functools import cache, lru_cache, partial
+from pathlib import PurePath
 from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
@@ -177,11 +178,13 @@ def default_of(knob: Field[Any]) -> Any:
 
 
 def plain(hint: Any, given: Any, path: str) -> Any:
-    """Read a number, a string, true, false, null or a list of them. 1e3 is an integer; nothing else is converted."""
+    """Read a number, a string, true, false, null or a list of them. 1e3 is an integer, and a path a string."""
     from pydantic import ValidationError
 
     if type(given) is float and given.is_integer() and hint is int:
         given = int(given)
+    if isinstance(given, PurePath) and str in (hint, *get_args(hint)):
+        given = str(given)
     try:
         return _adapter(hint).validate_python(_as_tuples(given))
     except ValidationError:

@@ -13,6 +13,7 @@ from dsgd.data.conversion.labels import SUM_TOLERANCE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arguments import Call, naming_failures, outputs_in
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.kernels.model_loss import LABELS, label_parameter
 from dsgd.ensemble.kernels.module_copies import cpu_copy
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.modules.real import RealModule, refusing_gpu
@@ -61,7 +62,8 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
         outputs = returned[call.item]
 
     found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
-    if isinstance(returned, tuple | list):
+    # With `labels`, a None may become a loss that nobody has compared with the task's.
+    if isinstance(returned, tuple | list) and label_parameter(module) != LABELS:
         found = replace(found, alone=sum(one is not None for one in returned) == 1)
     if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
         return found
@@ -161,15 +163,12 @@ def _fitting_item(data: DataSet, call: Call, returned: Any, examples: int) -> in
         return None
     positions = data.train.y.shape[1:] if data.targets == "positions" else ()
     wanted = (examples, *positions, data.outputs)
-    fitting, wider = [], []
-    for key, one in returned.items():
-        if not (isinstance(one, torch.Tensor) and one.is_floating_point()):
-            continue
-        shape = call.layout(one, examples).shape
-        if shape == wanted or _is_single(data, one, examples):
-            fitting.append(key)
-        elif shape[:-1] == wanted[:-1] and shape[-1] > data.outputs:
-            wider.append(key)
-    if not fitting and positions and data.open_classes:  # few texts have every token of the vocabulary
-        fitting = wider
+    tensors = {key: one for key, one in returned.items() if isinstance(one, torch.Tensor) and one.is_floating_point()}
+    shapes = {key: call.layout(one, examples).shape for key, one in tensors.items()}
+    fitting = [key for key in tensors if shapes[key] == wanted or _is_single(data, tensors[key], examples)]
+    if not fitting and positions and data.open_classes:
+        # Few texts have every token of the vocabulary. Hidden states may be wider too, but they follow the logits.
+        wider = [key for key, shape in shapes.items() if shape[:-1] == wanted[:-1] and shape[-1] > data.outputs]
+        if wider == [*tensors][:1]:
+            fitting = wider
     return fitting[0] if len(fitting) == 1 else None

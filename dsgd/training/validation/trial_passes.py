@@ -15,6 +15,7 @@ from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, losses_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
 from dsgd.errors import KnobError, bad_value
+from dsgd.training.settings.task_defaults import text_file_of
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -63,9 +64,14 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
         predicts = math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
-    # A module with fewer logits than labels, or with more, may rightly read the first label.
-    if (predicts or not own.shifted) and expects_other_shift(data, network, own, x, y):
-        raise _shift_error(own)
+    # A module that puts tokens before the text rightly reads the first label. It has more logits than labels.
+    may_have_prompt = own.shifted and logits is not None and not predicts
+    if not may_have_prompt and expects_other_shift(data, network, own, x, y):
+        # Without logits it may have a prompt too, and runs on the user's own rows of tokens must keep working.
+        if own.shifted and logits is None and not text_file_of(run.task):
+            warnings.warn(str(_shift_error(own)), stacklevel=2)
+        else:
+            raise _shift_error(own)
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
@@ -140,7 +146,7 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
 
 def _shift_error(own: ModelLoss) -> KnobError:
     if own.shifted:
-        wanted = f"a model that shifts its labels, or takes the next tokens as `{TARGETS}`; or leave loss out"
+        wanted = f"a model that shifts its labels, or takes the next tokens as `{TARGETS}`"
         return KnobError("loss", f"got of_model, whose loss rewards copying the input tokens; expected {wanted}")
     wanted = "the input tokens with labels='next_token' in the reader; or leave loss out"
     if own.parameter == TARGETS:

@@ -50,6 +50,7 @@ from dsgd.models import Model
 from dsgd.quantities import quantity_of as quantity_of
 from dsgd.recording.timing import clock as clock
 from dsgd.study.analysis.loading import load_runs as load_runs
+from dsgd.study.analysis.names import Named
 from dsgd.study.analysis.names import named as named
 from dsgd.study.analysis.one_run import load as load
 from dsgd.study.analysis.results import Key
@@ -383,7 +384,7 @@ def sweep(
 ) -> Results: ...
 @overload
 def tune(
-    make: Run | Mapping[str, Any] | None = None,
+    make: Run | Named[Any] | Mapping[str, Any] | None = None,
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,

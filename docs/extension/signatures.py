@@ -185,7 +185,7 @@ def _forms(function: Function) -> Iterator[list[str]]:
         yield [first, "*", "out: str | Path", *keywords]
         yield [first.partition(" = ")[0], "out: str | Path", "/", "*", *keywords]
     elif function.name == "tune":  # a factory names its own keywords
-        yield ["make: Run | Mapping[str, Any] | None = None", "*", *keywords]
+        yield ["make: Run | Named[Any] | Mapping[str, Any] | None = None", "*", *keywords]
         yield ["make: Callable[..., Run]", "*", *options.values(), "**values: Sequence[Any] | npt.NDArray[Any]"]
         unchecked = "Any"
     else:

@@ -29,7 +29,7 @@ class Order:
         train_shuffled: The training examples are in random order.
         test_shuffled: The test and validation examples are.
         chronological: A validation set should follow the training examples, as in a stream.
-        holds_out_last: It does so even if the examples seem sorted.
+        holds_out_last: The last examples are the validation set, even if they seem sorted.
     """
 
     train_shuffled: bool = False

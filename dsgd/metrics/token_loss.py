@@ -51,7 +51,7 @@ class TokenLoss:
 
     def __call__(self, snapshot: Snapshot) -> Values:
         judged, peers = snapshot.judged(), snapshot.peers
-        test = _evaluated_part(snapshot, snapshot.test)
+        test = _evaluated_windows(snapshot, snapshot.test)
         models = {"{}_mean_model": judged.mean}
         for name, twin in judged.twins.items():
             # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
@@ -61,7 +61,7 @@ class TokenLoss:
         for column, params in models.items():
             values |= _columns(column, evaluate(judged.network, params, test, peers)[0])
         if snapshot.validation is not None:
-            validation = _evaluated_part(snapshot, snapshot.validation)
+            validation = _evaluated_windows(snapshot, snapshot.validation)
             values["validation_loss_mean_model"] = float(evaluate(judged.network, judged.mean, validation, peers)[0])
         if self.replicas and (snapshot.last or not snapshot.by_epochs):
             losses = peers.joined(evaluate(judged.network, judged.replicas, test)[0])
@@ -70,7 +70,7 @@ class TokenLoss:
         return values
 
 
-def _evaluated_part(snapshot: Snapshot, split: Split) -> Split:
+def _evaluated_windows(snapshot: Snapshot, split: Split) -> Split:
     return split.sample(light_windows(math.prod(split.y.shape[1:]))) if snapshot.by_epochs else split
 
 

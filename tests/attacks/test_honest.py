@@ -70,7 +70,11 @@ def test_a_diverged_attacker_changes_no_number(small, not_finite):
 @pytest.mark.slow
 def test_no_metric_reads_an_attacker(small):
     few = {"equivalence": {"probe_size": 4, "pairs": 2}}
-    metrics = [{"name": name} | few.get(name, {}) for name in METRICS if name not in ("drift", "optimum", "smoothing")]
+    metrics = [
+        {"name": name} | few.get(name, {})
+        for name in METRICS
+        if name not in ("drift", "optimum", "smoothing", "token_loss")
+    ]
     run = small(task=FEW, model=Mlp((4,)), steps=2, metrics=metrics, attack=Mimic((0,)), optimizer="adamw", lr=0.01)
     assert dsgd.train(replace(run, gradient=spoiling(run))).history[-1] == near(dsgd.train(run).history[-1], rel=1e-9)
 

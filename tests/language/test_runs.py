@@ -235,7 +235,8 @@ def test_the_guides_scripts_run(tmp_path, monkeypatch, capsys):
     assert len(comparison.splitlines()) <= 15
     Path("input.txt").write_text(TEXT + "The ROMEO:", encoding="utf-8")
     script = "\n".join([comparison, *others])
-    script = re.sub(r"tokens=[\d_]+", "tokens=512", script).replace("steps=2000", "steps=2")
+    script = re.sub(r"tokens=[\d_]+", "tokens=512", script)
+    script = re.sub(r"\bsteps=\d+", "steps=2", script)
     script = re.sub(r'"warmup": \d+', '"warmup": 1', script).replace("batch_size=16", "batch_size=2")
     script = script.replace('out="runs/lm")', 'out="runs/lm", widen=0)', 1).replace("range(200)", "range(3)")
     exec(script, {"__name__": "script"})

@@ -54,12 +54,13 @@ def test_each_format_gives_the_texts_windows(name, content, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
-        ("latin.txt", TEXT.encode("latin-1"), "not UTF-8, but Latin-1"),
+        ("latin.txt", TEXT.encode("latin-1"), "not UTF-8 .it may be Latin-1"),
         ("unmarked.txt", b"a\0b\0" * 100, "NUL characters"),
         ("short.txt", TEXT[:80].encode(), "80 characters; expected more than 80"),
         ("empty.txt", b"", "0 characters"),
         ("empty.bin", b"", "0 tokens"),
         ("odd.bin", bytes(range(255)), "an odd number of bytes"),
+        ("large.bin", np.array([100_000, *IDS], "<u4").tobytes(), "as in int32 or int64"),
         ("wide.bin", IDS.astype("<i8").tobytes(), "as in int32 or int64"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -77,6 +78,7 @@ def test_a_file_that_cannot_be_read_names_the_cause(name, content, cause, tmp_pa
         ({"test_file": "tokens.bin"}, "test_file"),
         ({"test_file": "short.txt"}, "test_file"),
         ({"domain": "code"}, "domain"),
+        ({"labels": "all"}, "labels"),
         ({"context": 0}, "context"),
     ],
 )

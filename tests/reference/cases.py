@@ -44,7 +44,7 @@ noloco look_sam adamw adaptive 1 static/directed reliable none weighted_mean mul
 slowmo rsgs sgd/nesterov phases 1 od_equidyn reliable sign_flip clipped_gossip torch/epochs
 streaming_diloco tram adamw once 2 epidemic_oracle together little_is_enough weighted_mean torch
 streaming_diloco/delay vasso adamw once 2 static/directed reliable dissensus clipped_gossip multistep
-sparse_loco look_sam/tensor sgd/momentum once 1 static/complete reliable none weighted_mean wsd
+sparse_loco look_sam/tensor sgd/momentum once 1 static/complete reliable none weighted_mean cosine
 compressed_diloco csam sgd/momentum once 1 static/complete reliable none weighted_mean cosine
 compressed_diloco/halves m_sam torch once 2 static/complete reliable none weighted_mean torch/epochs
 compressed_diloco/delay gsam adamw once 2 static/complete reliable none weighted_mean cosine
@@ -57,7 +57,7 @@ overlapped_gossip fisher_sam lamb partial 1 random_pull lossy none clipped_gossi
 push_sum asam/all sgd/decay once 2 static/irregular lossy none weighted_mean torch/epochs
 dsgd vasso sgd once 1 one_peer_exponential reliable none weighted_mean torch/epochs
 consensus random_direction sgd adaptive 2 base_k table/present noise clipped_gossip multistep
-sparta average_direction adamw adaptive 1 permuted reliable none weighted_mean wsd/epochs
+sparta average_direction adamw adaptive 1 permuted reliable none weighted_mean cosine/epochs
 consensus weight_diversity projected_sgd adaptive 1 periodic reliable noise weighted_mean multistep/epochs
 combine_then_adapt average_direction_sam sgd/nesterov partial 2 epidemic_local reliable none weighted_mean torch/epochs
 overlapped_gossip decor sgd until 2 explicit lossy none weighted_mean multistep/from zero
@@ -70,6 +70,8 @@ slowmo plain torch phases 2 epidemic_local lossy mimic trimmed_mean torch/epochs
 sparta rsgs torch partial 1 epidemic_local participation flipped_labels median cosine
 sparta m_sam sgd partial 2 epidemic_local table flipped_labels krum torch
 consensus plain sgd adaptive 1 one_peer_ring reliable none weighted_mean cosine
+consensus plain sgd once 1 static/ring reliable none weighted_mean wsd
+adapt_then_combine plain adamw once 2 static/ring reliable none weighted_mean wsd/epochs
 exact_diffusion tram sgd/decay repeated 2 static/ring reliable none weighted_mean constant
 """
 

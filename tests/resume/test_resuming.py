@@ -189,7 +189,7 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     """Twice: the checkpoints that the later version adds are of a run which that version describes otherwise."""
 
     def fewer(run):
-        later = "pretraining loss early_stopping fusion lr_scaling max_staleness rounds local_epochs evaluation"
+        later = "pretraining loss early_stopping fusion lr_scaling max_staleness rounds local_epochs evaluation tokens"
         return {name: value for name, value in described(run).items() if name not in later.split()}
 
     described = Run.describe

@@ -130,17 +130,17 @@ class Text:
     def __post_init__(self) -> None:
         if self.domain not in (allowed := (*DOMAINS, *WHERE_INSTALLED, *TOGETHER)):
             raise bad_value("domain", self.domain, f"one of {', '.join(allowed)}")
+        if self.labels not in ("last", "each"):
+            raise bad_value("labels", self.labels, "one of last, each")
         if reads_file(self):
             _prepare_file(self)
         elif not 1 <= self.context < HELD_OUT:
             raise bad_value("context", self.context, f"1 to {HELD_OUT - 1} characters")
-        if self.labels not in ("last", "each"):
-            raise bad_value("labels", self.labels, "one of last, each")
         for name in ("train_size", "test_size"):
             if getattr(self, name) < 1:
                 raise bad_value(name, getattr(self, name), "at least 1 window")
         if _is_given(self, "test_file") and not reads_file(self):
-            raise bad_value("test_file", self.test_file, "it only beside file")
+            raise bad_value("test_file", self.test_file, "a file too, or no test_file")
 
     def load(self) -> DataSet:
         """Load the windows, x (N, context) tokens as float32 and y (N,) or (N, context).

@@ -6,7 +6,6 @@ Source of the formats: `prepare.py` of Karpathy's nanoGPT, and the shards of llm
 from __future__ import annotations
 
 import hashlib
-import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -28,6 +27,7 @@ CHUNK = 2**22  # characters that are decoded at once
 CODE_POINTS = 0x110000
 BYTES_PER_TOKEN = 12  # of a float32 input and an int64 label
 INSPECTED_TOKENS = 1024
+WIDE_ZEROS = 0.75  # of the upper halves of 32-bit tokens; even a large vocabulary has its frequent tokens first
 
 Integers = npt.NDArray[np.integer]
 
@@ -68,7 +68,7 @@ class _TextFile:
 
 
 @dataclass(frozen=True)
-class _Part:
+class _Span:
     """The tokens of one split: those from `start` to before `stop` in a file."""
 
     file: _TokenFile | _TextFile
@@ -91,7 +91,9 @@ class FileWindows:
 def read_windows(
     file: str, test_file: str | None, context: int, train_size: int, test_size: int, versions: Versions
 ) -> FileWindows:
-    """Read at most so many evenly spaced windows; `versions` keeps a changed file from being taken out of the cache.
+    """Read at most `train_size` and `test_size` evenly spaced windows.
+
+    The `versions` of the files keep a changed file from being taken out of the cache.
 
     Raises:
         KnobError: A file is missing, has another format, or is too short for one window of each split.
@@ -100,24 +102,29 @@ def read_windows(
     if test_file is not None:
         paths["test_file"] = Path(test_file)
     files, characters = _open_files(paths)
-    parts = _split(files, context)
+    spans = _split(files, context)
 
-    available = [part.count_windows(context) for part in parts]
+    available = [span.count_windows(context) for span in spans]
     counts = min(train_size, available[0]), min(test_size, available[1])
     _check_memory(train_size, sum(counts) * context)
-    train, test = (_read_examples(part, context, count) for part, count in zip(parts, counts, strict=True))
+    train, test = (_read_examples(span, context, count) for span, count in zip(spans, counts, strict=True))
 
     digest = hashlib.sha256(f"{counts} {context} {characters}".encode())
     for split in (train, test):
         digest.update(split.x.data)
         digest.update(split.y[:, -1].tobytes())
-    vocabulary = len(characters) or 1 + max(int(array.max()) for array in (train.x, train.y, test.x, test.y))
 
-    notes = [f"{vocabulary:,} characters" if characters else f"tokens below {vocabulary:,}"]
+    if characters:
+        vocabulary = len(characters)
+        notes = [f"{vocabulary:,} characters"]
+        encoding = Encoding("characters")
+    else:
+        vocabulary = 1 + max(int(array.max()) for array in (train.x, train.y, test.x, test.y))
+        notes = [f"tokens below {vocabulary:,}"]
+        encoding = Encoding()
     for name, count, total in zip(("training", "test"), counts, available, strict=True):
         if count < total:
             notes.append(f"{count:,} of the file's {total:,} {name} windows")
-    encoding = Encoding("characters" if characters else "arrays")
     description = Description(classes=tuple(characters), notes=tuple(notes), encoding=encoding)
     data = DataSet(
         train,
@@ -159,8 +166,8 @@ def _open_tokens(key: str, path: Path) -> _TokenFile:
     is_shard = SHARD_MAGIC in np.fromfile(path, "<i4", 1)
     header = SHARD_HEADER if is_shard else 0
     first = np.fromfile(path, "<u2", INSPECTED_TOKENS, offset=header)
-    if len(first) > 1 and not first[1::2].any():
-        got = f"{path}, in which every second token is 0, as in int32 or int64"
+    if len(first) > 1 and np.mean(first[1::2] == 0) > WIDE_ZEROS:
+        got = f"{path}, in which nearly every second token is 0, as in int32 or int64"
         raise KnobError(key, f"got {got}; expected uint16 tokens, as written by tokens.astype('uint16').tofile(path)")
     return _TokenFile(path, header, max(0, size - header) // 2)
 
@@ -174,7 +181,7 @@ def _count_characters(key: str, path: Path) -> Integers:
             counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)
     except UnicodeDecodeError:
         raise KnobError(
-            key, f"got {path}, which is not UTF-8, but Latin-1 or binary, for example; expected {wanted}"
+            key, f"got {path}, which is not UTF-8 (it may be Latin-1 or binary); expected {wanted}"
         ) from None
     if counts[0]:
         raise KnobError(key, f"got {path} with NUL characters, as in UTF-16 or a binary file; expected {wanted}")
@@ -192,34 +199,37 @@ def _code_points(text: str) -> Integers:
     return np.frombuffer(text.encode("utf-32-le"), "<u4")
 
 
-def _split(files: Sequence[_TokenFile | _TextFile], context: int) -> list[_Part]:
-    """Return the training and the test part. Without a second file, the last tenth is the test part."""
-    parts = [_Part(file, 0, file.length) for file in files]
+def _split(files: Sequence[_TokenFile | _TextFile], context: int) -> list[_Span]:
+    """Return the training and the test span. Without a second file, the last tenth is for testing."""
+    spans = [_Span(file, 0, file.length) for file in files]
+    keys = ["file", "test_file"]
     wanted = f"more than {context:,}, the context"
     if len(files) == 1:
         cut = files[0].length * 9 // 10
-        parts = [_Part(files[0], 0, cut), _Part(files[0], cut, files[0].length)]
+        spans = [_Span(files[0], 0, cut), _Span(files[0], cut, files[0].length)]
+        keys = ["file", "file"]
         wanted = f"more than {10 * context:,}, so that its last tenth is longer than the context of {context:,}"
-    for key, part in zip(("file", "file" if len(files) == 1 else "test_file"), parts, strict=True):
-        if not part.count_windows(context):
-            unit = "characters" if isinstance(part.file, _TextFile) else "tokens"
-            raise KnobError(key, f"got {part.file.path} with {part.file.length:,} {unit}; expected {wanted}")
-    return parts
+    for key, span in zip(keys, spans, strict=True):
+        if not span.count_windows(context):
+            unit = "characters" if isinstance(span.file, _TextFile) else "tokens"
+            raise KnobError(key, f"got {span.file.path} with {span.file.length:,} {unit}; expected {wanted}")
+    return spans
 
 
 def _check_memory(train_size: int, tokens: int) -> None:
-    size, room = BYTES_PER_TOKEN * tokens, (host_memory() or math.inf) / 2
-    if size > room:
+    size = BYTES_PER_TOKEN * tokens
+    free = host_memory()
+    if free and size > free / 2:
         got = f"{train_size:,} windows, and their {tokens:,} tokens take {size / 1e9:.3g} GB"
-        raise KnobError("train_size", f"got {got}; expected at most {room / 1e9:.3g} GB, half of the free memory")
+        raise KnobError("train_size", f"got {got}; expected at most {free / 2e9:.3g} GB, half of the free memory")
 
 
-def _read_examples(part: _Part, context: int, count: int) -> Examples:
-    total = part.count_windows(context)
-    starts = (part.start + k * total // count * context for k in range(count))
+def _read_examples(span: _Span, context: int, count: int) -> Examples:
+    total = span.count_windows(context)
+    starts = (span.start + k * total // count * context for k in range(count))
     x = np.empty((count, context), np.float32)
     y = np.empty((count, context), np.int64)
-    for k, window in enumerate(part.file.windows(starts, context + 1)):
+    for k, window in enumerate(span.file.windows(starts, context + 1)):
         x[k] = window[:-1]
         y[k] = window[1:]
     return Examples(x, y)

@@ -143,8 +143,9 @@ def outputs_in(found: Any, item: int | str | None = None) -> Tensor:
     if not hasattr(found, "detach"):
         got = f"a {type(found).__name__} as outputs"
         if isinstance(found, tuple | list):
-            shapes = [str(tuple(one.shape)) for one in found if hasattr(one, "shape")]
-            got += f", with tensors of shape {' and '.join(shapes)}" if shapes else ""
+            shapes = [str(tuple(output.shape)) for output in found if hasattr(output, "shape")]
+            if shapes:
+                got += f", with tensors of shape {' and '.join(shapes)}"
         wanted = "a tensor (B, classes), or an object with logits, or several values of which only one has that shape"
         raise KnobError("model", f"got {got}; expected {wanted}")
     logits: Tensor = found

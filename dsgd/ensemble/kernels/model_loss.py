@@ -142,7 +142,7 @@ def _loss_and_logits(returned: Any, parameter: str) -> tuple[Tensor | None, Tens
     if isinstance(returned, Mapping):
         loss, logits = returned.get("loss"), returned.get("logits")
     elif isinstance(returned, tuple | list) and not hasattr(returned, "loss"):
-        # A module that takes `labels` and returns a scalar behind its logits trains on the logits.
+        # With `labels` only the first item can be the loss, so that (logits, penalty) trains on the logits.
         items = _scalar_first(returned) if parameter == TARGETS else returned
         loss, logits = (*items, None, None)[:2]
     else:

@@ -31,7 +31,7 @@ class ModelOutputs:
         kind: The meaning of the outputs.
         normalized: The probabilities sum to 1 over the classes.
         changes_in_evaluation: The outputs are logits in training mode, and probabilities in evaluation mode.
-        alone: All values beside the `item` are None.
+        others_are_none: All values beside the `item` are None.
     """
 
     tokens: bool = False
@@ -40,7 +40,7 @@ class ModelOutputs:
     kind: OutputKind = "logits"
     normalized: bool = False
     changes_in_evaluation: bool = False
-    alone: bool = False
+    others_are_none: bool = False
 
 
 @dataclass(frozen=True)

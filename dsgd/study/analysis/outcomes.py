@@ -93,7 +93,7 @@ def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str]
     value, known = float(number) / (100 if per_cent else 1), quantity_in([*runs], column)
     if not known.least <= value <= known.most:
         raise InputError(f"got {asked!r}; expected a target from {known.least:g} to {known.most:g}, or one with %")
-    costs = "steps" if cost == "step" else UNITS.get(cost) or in_print(cost)
+    costs = {"step": "steps", **UNITS}.get(cost, in_print(cost))
     quantity = quantity_in([*runs], cost)
     warn_if_only_final(runs, column)
     target = Target(column, 1 if relation == ">" else -1, value)

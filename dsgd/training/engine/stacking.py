@@ -164,8 +164,8 @@ def _stacks_of(runs: dict[int, Run], on_gpu: bool, assumed: Collection[str]) -> 
             continue
         # The shards depend on the seed, and with them the size of a full batch and the length of an epoch.
         in_epochs = run.epochs is not None or declared(LearningRateTraits, run.learning_rate).in_epochs
-        in_epochs = in_epochs or later_setting(run, "tokens") is not None
-        similar[batch_size, run.epoch if in_epochs else None][place] = run
+        follows_shards = in_epochs or later_setting(run, "tokens") is not None
+        similar[batch_size, run.epoch if follows_shards else None][place] = run
 
     for equal_shapes in similar.values():
         enough = _most_merged(next(iter(equal_shapes.values())), network, most, on_gpu)

@@ -228,6 +228,7 @@ class Translation:
             if name in names and key in (kind, kind.removesuffix(".graph"), "topology.schedule"):
                 self.notes.append(row.note)
                 return name
+        # A note that names this setting helps more than the word's meaning for another one.
         row = next((row for row in rows if f" {kind}=" in row.note), rows[0])
         self.notes.append(row.note or f"{word} belongs to another setting: {row.ours}.")
         return word

@@ -91,7 +91,7 @@ def tokens_per_step(task: Task, n: int, batch_size: int | None, seed: int) -> in
     if data.train.y[:, :-1].min(initial=0) == IGNORED:  # the last token of a row may have no successor
         wanted = "steps or epochs, or rows of one length without masked labels"
         raise KnobError(
-            "tokens", f"got tokens for padded or masked texts, whose steps differ in them; expected {wanted}"
+            "tokens", f"got tokens for padded or masked texts, whose number of tokens varies by step; expected {wanted}"
         )
     context: int = data.train.y.shape[1]
     return mini_batches(task, data, n, batch_size, seed).examples_per_step * context

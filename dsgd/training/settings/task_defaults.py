@@ -21,7 +21,7 @@ TEXT_FILE_DEFAULTS = {
 
 
 def _innermost(task: object) -> tuple[type[Any], object]:
-    """Return the data set that a task is or wraps, after its class. Both are objects, names, or mappings."""
+    """Return the class and the value of a task's innermost data set. The value is an object, a name or a mapping."""
     if isinstance(task, Task):
         return _innermost(task.data)
     if isinstance(task, Mapping):
@@ -30,7 +30,9 @@ def _innermost(task: object) -> tuple[type[Any], object]:
             return _innermost(name)
         kind = TASKS.get(name, object)
         # The `source` of a custom task need not be a task.
-        return _innermost(task["source"]) if "source" in task and is_built_in(kind) else (kind, task)
+        if "source" in task and is_built_in(kind):
+            return _innermost(task["source"])
+        return kind, task
     if isinstance(task, str):
         return TASKS.get(task, object), task
     if is_built_in(type(task)) and source_of(task) is not None:

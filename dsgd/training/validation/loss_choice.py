@@ -109,7 +109,7 @@ def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
     if isinstance(loss, CrossEntropy | BinaryCrossEntropy) and loss.outputs not in ("logits", outputs.kind):
         got = f"{loss.outputs} for a model that returns {WORDS[outputs.kind]}"
         raise KnobError("loss.outputs", f"got {got}; expected loss.outputs=auto")
-    if outputs.item is not None and not outputs.alone:
+    if outputs.item is not None and not outputs.others_are_none:
         _warn(f"model: got several outputs; dsgd trains on item {outputs.item!r} alone, whose shape fits the labels")
     if outputs.changes_in_evaluation and data.criterion not in REGRESSIONS:
         _warn(

@@ -64,7 +64,7 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
     # With `labels`, a None may become a loss that nobody has compared with the task's.
     if isinstance(returned, tuple | list) and label_parameter(module) != LABELS:
-        found = replace(found, alone=sum(one is not None for one in returned) == 1)
+        found = replace(found, others_are_none=sum(output is not None for output in returned) == 1)
     if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
         return found
     outputs = call.layout(outputs, len(x)).float()

@@ -47,7 +47,8 @@ def takes_own_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule 
         # Under a named loss too, a decoder must get its labels.
         parameter, positions = label_parameter(module), data.targets == "positions"
         named = positions and not isinstance(run.loss, OfModel) and parameter == LABELS
-        compares = named or (may_have_own_loss(run, module) and (positions or parameter == LABELS))
+        can_compare = positions or parameter == LABELS
+        compares = named or (can_compare and may_have_own_loss(run, module))
         run.checks.loss = _compare(run, data, module, real) if compares else LossComparison()
     return bool(run.checks.loss and run.checks.loss.takes_own)
 
@@ -103,7 +104,8 @@ def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> Lo
     remedy = "say loss='of_model' for the model's, or name a torch loss to keep the task's"
     if unnamed and not decodes and trial_passes.expects_other_shift(data, network, own, x, y):
         remedy = _shift_remedy(own)
-        own = replace(own, causal=not own.shifted, shifted=not own.shifted)
+        module_shifts = not own.shifted
+        own = replace(own, causal=module_shifts, shifted=module_shifts)
         theirs, _ = trial_passes.returned(network, own, x, y)
     scored = own.predicted(y) if own.shifted else y
     each = network.criterion_of(outputs, scored)

@@ -23,7 +23,7 @@ LEAST_OVERLAP = 4  # tokens; fewer often agree by chance
 
 
 def warn_of_windows(run: Run, batches: Sampler) -> None:
-    """Warn of both."""
+    """Warn of repeated training windows, and of their overlap with the validation set."""
     _warn_of_repeats(run, batches)
     source = run.task.data
     while source is not None and not isinstance(source, ValidationSplit):
@@ -50,7 +50,9 @@ def _warn_of_overlap(split: ValidationSplit) -> None:
     whole = source.load()
     if not _neighbours_overlap(whole):
         return
-    if isinstance(split, HeldOut) and split.load().sha256 == whole.sha256:  # it has held out the last windows
+    # A random split changes the hash.
+    holds_out_last = isinstance(split, HeldOut) and split.load().sha256 == whole.sha256
+    if holds_out_last:
         return
     warnings.warn(
         "task: got windows of tokens that overlap, so the held-out ones repeat the training text, and their scores "

@@ -132,6 +132,8 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
         return False
     as_given = replace(own, causal=False, shifted=False)
     loss = returned(network, as_given, x, y)[0]
+    if returned(network, as_given, x, y)[0] != loss:  # a loss that does not repeat tells nothing
+        return False
 
     def reads_label(position: int) -> bool:
         other = y.clone()
@@ -155,7 +157,7 @@ def _shift_error(own: ModelLoss) -> KnobError:
 
 
 def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor) -> ModelLoss:
-    """Return the way without a shift, if the labels are the input tokens and the loss is their cross-entropy."""
+    """Return `own` without a shift, if the labels are the input tokens and the loss is their cross-entropy."""
 
     def gap(labels: Tensor) -> float:
         each, counts = losses_of("cross_entropy", "positions", logits.float(), labels), (labels != IGNORED).sum(dim=1)

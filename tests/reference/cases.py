@@ -20,6 +20,9 @@ from dsgd.training.validation.fit import check
 from tests.reference.rows import ROWS, N
 
 SEED = 0
+# LAMB's first steps have equal lengths, so two pairs of replicas can be equally near, and rounding then decides Krum's
+# choice. A draw with such a tie has no right answer.
+DRAW_SEED = 1
 STEPS = 9  # two of the longest rounds, and the start of a third
 REFUSED = Path(__file__).with_name("refused.txt")
 FIRST = {setting: rows[0] for setting, rows in ROWS.items()}
@@ -172,7 +175,7 @@ def chosen_cases():
 @cache
 def covering():
     """Return cases that show each pair of values, and the pairs that dsgd refuses."""
-    draw, wanted = random.Random(SEED), tuples(2)
+    draw, wanted = random.Random(DRAW_SEED), tuples(2)
     left, cases, refused = set(wanted), [], []
     sentences = listed_refusals()
     listed = {pair for pair in tuples(2) if label(dict(pair)) in sentences}

@@ -11,6 +11,7 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.data import from_torch
 from dsgd.errors import KnobError
+from dsgd.study.sweeps import StudyError
 from tests.helpers import language_models as models
 from tests.helpers.language_models import CHARACTERS, TOKENS, text_task
 from tests.helpers.supervised import beside_plain_loop, flat
@@ -105,6 +106,19 @@ def test_labels_that_a_model_with_an_auxiliary_loss_would_shift_twice_or_never_a
         dsgd.train(task=pairs(), model=models.Shifting(penalty=0.1), loss="of_model", **SHORT)
     with pytest.raises(KnobError, match=r"^loss: .*copying the input tokens; expected .*`targets`"):
         dsgd.train(task=text_task(tmp_path), model=models.NotShifting(penalty=0.1), loss="of_model", **SHORT)
+
+
+@pytest.mark.filterwarnings("default")
+def test_a_folder_that_was_trained_with_a_double_shift_opens_also_after_a_refused_resume(tmp_path, monkeypatch):
+    run = dsgd.Run(task=pairs(), model=models.Shifting(penalty=0.1), loss="of_model", **SHORT)
+    with monkeypatch.context() as older:
+        older.setattr("dsgd.training.validation.fit.check_shift", lambda *_: None)
+        trained = dsgd.train(run, out=tmp_path / "run").model()
+    with pytest.raises(ValueError, match="shifted already"):
+        dsgd.train(run, steps=4, out=tmp_path / "run", resume=True)
+    assert flat(dsgd.load(tmp_path / "run", run).model()).equal(flat(trained))
+    with pytest.raises(StudyError, match=r"2 of 2 runs failed.*shifted already"):
+        dsgd.sweep(run, seed=[0, 1], out=tmp_path / "sweep")
 
 
 def test_a_model_that_returns_only_a_loss_of_unshifted_labels_does_not_learn_to_copy_silently(tmp_path):

@@ -48,7 +48,7 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     Parts of a mini-batch or of the test set add up only if each is weighed as the module weighs its examples.
 
     Raises:
-        KnobError: The module does not shift next tokens, or shifts them twice; or micro-batches would change its loss.
+        KnobError: Micro-batches would change the module's loss.
     """
     if (own := network.model_loss) is None:
         return network
@@ -64,14 +64,6 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
         predicts = math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
-    # A module that puts tokens before the text rightly reads the first label. It has more logits than labels.
-    may_have_prompt = own.shifted and logits is not None and not predicts
-    if not may_have_prompt and expects_other_shift(data, network, own, x, y):
-        # Without logits it may have a prompt too, and runs on the user's own rows of tokens must keep working.
-        if own.shifted and logits is None and not text_file_of(run.task):
-            warnings.warn(str(_shift_error(own)), stacklevel=2)
-        else:
-            raise _shift_error(own)
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
@@ -144,6 +136,29 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
         return reads_label(0)
     # The loss of a head that starts at zero depends on no label.
     return not reads_label(0) and reads_label(1)
+
+
+def check_shift(run: Run, data: DataSet, network: Network) -> None:
+    """Raise KnobError if the module's own loss would shift the next tokens twice or not at all."""
+    import torch
+
+    own = network.model_loss
+    if own is None or data.targets != "positions":
+        return
+    leaf = network.module.get_parameter(network.layout.names[0])
+    like = leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32))
+    x, y = trial_examples(data, network, like)
+    if not expects_other_shift(data, network, own, x, y):
+        return
+    # A module that puts tokens before the text rightly reads the first label. It has more logits than labels.
+    _, logits = returned(network, own, x, y)
+    if own.shifted and logits is not None and logits.shape[:-1] != y.shape:
+        return
+    # Without logits it may have such a prompt too, and runs on the user's own rows of tokens must keep working.
+    if own.shifted and logits is None and not text_file_of(run.task):
+        warnings.warn(str(_shift_error(own)), stacklevel=2)
+        return
+    raise _shift_error(own)
 
 
 def _shift_error(own: ModelLoss) -> KnobError:

@@ -161,7 +161,10 @@ QUANTITIES = {
 
 
 def quantity_of(column: str) -> Quantity:
-    """Return what the name of a column says of its numbers; no direction and no limits for an unknown one."""
+    """Infer from a column's name whether higher or lower values are better, and their range and unit.
+
+    An unknown name gives no direction and no limits.
+    """
     column = column.removeprefix(BEST)
     fitting = (found for words, found in QUANTITIES.items() if re.search(rf"(?<![^_])(?:{words})(?![^_])", column))
     return next(fitting, Quantity())

@@ -56,7 +56,9 @@ class Speeds:
         spread: The sigma of a lognormal factor with mean 1 on each step time.
         seed: The seed of these factors.
         collective: The all-reduce algorithm, `multi_hop` or `direct`.
-        gaps: For each matrix with unknown links, which hold -1: its field, its file, and the nodes' names.
+        gaps: In the matrices `latency` and `link_bandwidth`, -1 marks a link whose value is unknown. For error
+            messages, `gaps` has one tuple per matrix with such links: the field's name, a text that names the matrix's
+            file, and the nodes' names.
         latency_spread: The sigma of a lognormal factor with mean 1 on each message's latency.
     """
 

@@ -16,5 +16,8 @@ def stream_key(seed: int, *path: Key) -> int:
 
 
 def generator(seed: int, *path: Key) -> np.random.Generator:
-    """Return the counter-based NumPy generator (Philox) of one stream."""
+    """Return a counter-based NumPy generator (Philox) whose numbers depend only on `seed` and `path`.
+
+    Each path names a separate stream of random numbers, as in `generator(seed, "mask", step)`.
+    """
     return np.random.Generator(np.random.Philox(key=stream_key(seed, *path)))

@@ -45,7 +45,8 @@ class KnowsMove(Protocol):
 def schedule_facts(schedule: Schedule) -> dict[str, Any]:
     """Return the properties of a time-varying topology that `dsgd topology show` prints, by name.
 
-    A schedule without a period is treated as independent draws. The values of `post_local` are those after its start.
+    A schedule without a period is treated as independent draws. For the schedule `post_local`, the values describe the
+    steps from its parameter `start` on.
 
     Args:
         schedule: The schedule of mixing matrices, such as a run's `topology`.
@@ -53,11 +54,11 @@ def schedule_facts(schedule: Schedule) -> dict[str, Any]:
     Returns:
         `n`, `period`, `sums` (those of W that are 1) and `messages_a_step`; `most_heard`, the largest in-degree,
         averaged over gossip steps; `spread_kept`, the fraction of the squared consensus distance that a step keeps;
-        `mixing_time`, the steps of the whole periods in which the consensus distance shrinks to a quarter;
-        `exact_mean_after`, the steps after which all replicas equal their average; and `mean_moves`, the expected
-        squared drift of the average per gossip step, divided by the squared consensus distance. A name that ends in
-        `_error` is the half-width of an estimate's 95 % confidence interval, and 0 for an exact value. Values are None
-        if they are infinite, unavailable or too expensive.
+        `mixing_time`, the number of steps in which the consensus distance shrinks to a quarter, rounded up to whole
+        periods; `exact_mean_after`, the steps after which all replicas equal their average; and `mean_moves`, the
+        expected squared drift of the average per gossip step, divided by the squared consensus distance. A name that
+        ends in `_error` is the half-width of an estimate's 95 % confidence interval, and 0 for an exact value. Values
+        are None if they are infinite, unavailable or too expensive.
 
     >>> from topologies import BaseK, OdEquiDyn, schedule_facts
     >>> schedule_facts(BaseK(25, k=2))["exact_mean_after"], round(schedule_facts(OdEquiDyn(25))["spread_kept"], 12)

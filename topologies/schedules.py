@@ -271,8 +271,9 @@ def topology_of(schedule: Schedule) -> Topology | None:
 def check_schedule(schedule: Schedule) -> None:
     """Raise ValueError unless the first matrices of a schedule are mixing matrices for its n replicas.
 
-    Their rows and columns must sum to 1, or those alone that its attribute `sums` names. A single one need not connect
-    all replicas. Schedules of this package compute their first matrix only, which checks graph and weights.
+    Their rows and columns must sum to 1. If the schedule's attribute `sums` is "rows" or "columns", only these must. A
+    single matrix need not connect all replicas. Schedules of this package compute their first matrix only, which checks
+    graph and weights.
     """
     while isinstance(schedule, Periodic | PostLocal):
         schedule = schedule.inner  # their first matrices may be the identity

@@ -33,16 +33,19 @@ class Needs:
     Args:
         matrix: W is "any" mixing matrix; or the exact mean of the "complete" graph; or it never changes and is
             "symmetric", or has the edges of a "tree".
-        least_eigenvalue: For a symmetric W with constant gossip, the limit above which the eigenvalues of a whole
-            gossip step must lie. It is a function of the steps from one gossip to the next.
-        gossip: "any"; "planned", whose rounds do not depend on what is mixed; "constant", the same in every step; or
-            "once".
+        least_eigenvalue: For a symmetric W with constant gossip, a function that gets the number of steps from one
+            gossip to the next, and returns a limit. All eigenvalues of the gossip step's matrix, including repeated or
+            partial mixing, must lie above this limit.
+        gossip: The supported values of the setting `gossip`: "any"; "planned" if the number of multiplications by W
+            must not depend on the mixed vectors; "constant" if the gossip must be the same in every step; or "once" for
+            one multiplication by W per gossip step.
         optimizer: "any", "sgd", or "sgd_without_momentum".
         every_message: True if no message may be left out, as `backend.straggler_timeout` would.
         same_start: True if all replicas must begin with the same weights.
         any_links: True if it stays correct where links fail and nodes are absent, False if not. By default it does,
             unless it needs every message or a W that never changes.
-        instead: The algorithm that a refusal of a W or of links suggests; by default gradient_tracking.
+        instead: The algorithm that the error message suggests if the run's W or `links` are not supported; by default
+            gradient_tracking.
         sums: The sums of W that must be 1. "rows" make `mix` a weighted mean, "columns" keep the sum of the replicas,
             and "both" keep their mean; or "any". It is "both" for an algorithm with `sums_to_zero`.
     """

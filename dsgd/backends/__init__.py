@@ -76,9 +76,11 @@ class BackendTraits:
             each run's result, or its `Diverged` error. For checkpoints it also takes `worlds` and `keepers`, as
             `LocalBackend.train_pack` does.
         spreads: A study's groups of runs go to `spread`, all at once.
-        spread: A method `(groups)` that trains them elsewhere, and yields each group's index and recordings as it ends.
+        spread: A method `(groups)` that trains the groups of runs elsewhere. Whenever a group ends, it yields the
+            group's index and, for each run, a record of the run's events and outcome.
         check_system: A method that raises ValueError if the backend cannot work on this operating system.
-        train_groups: A method `(groups, stopping)` that is used in place of `spread`, as `RayBackend.train_groups`.
+        train_groups: A method `(groups, stopping)` that is used in place of `spread`, as `RayBackend.train_groups` is.
+            Its runs report and save while they train, and it starts no further group once `stopping()` returns True.
     """
 
     device: str = "auto"

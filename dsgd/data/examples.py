@@ -149,22 +149,26 @@ class DataSet:
         sha256: The hash of the complete source.
         criterion: The loss of one example. "cross_entropy" is that of the model's output and the label; "squared_error"
             is |output - one-hot label + 1 / classes|^2 / 2; "signed_squared_error" is (f - y)^2 of the one output f and
-            y = -1, +1 for the labels 0, 1; "mean_squared_error" is that of outputs and numbers, and
-            "half_squared_error" half of it; "output" is the model's output itself; "binary_cross_entropy" is that of
-            logits and numbers that are 0 or 1.
+            y = -1, +1 for the labels 0, 1; "mean_squared_error" is the mean of (output - target)^2 over the outputs,
+            and "half_squared_error" half of it; "output" is the model's output itself; "binary_cross_entropy" compares
+            logits with targets that are 0 or 1.
         tokens: True if inputs are windows of tokens, numbers below `classes`, which only a language model can read.
         arguments: The several inputs of an example, which stand side by side in a row of x; empty if it has one.
-        description: The names of inputs and classes, and the reader's notes. No hash contains them.
+        description: The names of inputs and classes, and notes on how the data were read. No hash contains them.
         by_token: With a label for each position: True if every counted label of a batch weighs the same, as in torch
             and Hugging Face; False if every example does.
-        shifted: True if the reader has moved the labels one position to the left, for the next token.
+        shifted: True if the labels were moved one position to the left when the data were read, so that each label is
+            the next token.
         open_classes: True if `classes` is only a lower bound, from the labels: a model may have more outputs.
         validation: The validation examples, which are neither trained nor tested on; None if there are none.
-        trims: True if a pass may leave out the last columns, where no `attention_mask` of its examples has a 1.
+        trims: True if a forward pass may drop the trailing positions at which the `attention_mask` is 0 for all of its
+            examples.
         pad_id: If the one input is a row of token ids, the id that marks padding; -1 for texts without any. A module
             that takes an `attention_mask` then gets it.
-        open_padding: True if texts were padded with 0 for want of a pad id: a module that has one gets that instead.
-        stacked: The columns of texts that are stacked in x, (N, columns, T). A module that names them gets each alone.
+        open_padding: True if texts were padded with 0 because no pad id was known. If a module's configuration has a
+            pad id, the module gets texts that are padded with that id instead.
+        stacked: The columns of tokenised texts that are stacked in x, (N, columns, T). If a module's `forward` has
+            arguments with their names, it gets each column as a separate argument.
         label_shape: The shape of a label with several axes, such as a mask; y holds it as one row. Else empty.
     """
 
@@ -268,8 +272,8 @@ class DataTraits:
     """The optional attributes of a data set, with their defaults.
 
     Args:
-        alike: For one of many random draws of the same sizes, a value that is the same for all of them. Their runs are
-            then trained together as a stack.
+        alike: For a randomly generated dataset, a value that is equal for all draws of the same sizes, such as the
+            first of these draws. Runs that differ only in the draw can then train together, as rows of one matrix.
     """
 
     alike: DataSource | None = None

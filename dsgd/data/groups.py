@@ -30,8 +30,9 @@ class PartitionTraits:
 
     Args:
         takes_groups: True if `shards` wants one group for each example in place of the labels, numbered from 0.
-        by: With `takes_groups`, the column whose values are the groups. By default they are the classes, or the topics
-            of examples with a label for each position.
+        by: With `takes_groups`, the column whose values are the groups. By default the groups are the classes. Texts
+            with a label for each position are grouped by topic: dsgd clusters them by the labels that they contain.
+            Masks and multi-label examples are grouped by the class that each has most of, relative to the training set.
     """
 
     takes_groups: bool = False

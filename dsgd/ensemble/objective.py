@@ -33,7 +33,10 @@ class Objective(Protocol):
 
     @property
     def y(self) -> Tensor:
-        """Return the labels, (rows, B), or (B,) if all rows share them; others than classes have one more axis."""
+        """Return the labels, (rows, B), or (B,) if all rows share them.
+
+        Labels other than one class per example, such as soft labels or regression targets, have one more axis.
+        """
 
     @property
     def noise_shape(self) -> tuple[int, ...]:
@@ -43,7 +46,11 @@ class Objective(Protocol):
         """Return the model's outputs, (rows, B, classes)."""
 
     def losses(self, p: Params) -> Tensor:
-        """Return the loss of each example, (rows, B), times its share of the tokens if these weigh equally."""
+        """Return the loss of each example, (rows, B).
+
+        If all tokens have equal weight, each example's loss is multiplied by its number of counted tokens, and divided
+        by the mean of that number over the mini-batch.
+        """
 
     def loss(self, p: Params) -> Tensor:
         """Return the mean loss of each row, (rows,)."""
@@ -92,8 +99,9 @@ class Batch:
     """The loss of a network on examples x (rows, B, ...), y (rows, B); with `shared` x (B, ...), y (B,) for every row.
 
     `counts` are the class counts of the data set. Where tokens weigh equally, an example's loss is the sum over its
-    tokens, divided by the mean number of tokens in the row. Parts and joint batches keep that factor, as their `scale`.
-    So the loss of a batch is always the mean of those of its examples.
+    tokens, divided by the mean number of tokens in the row. `scale` holds the resulting weight of each example, so that
+    the weight stays the same if a batch is split or the rows' batches are joined. So the loss of a batch is always the
+    mean of those of its examples.
     """
 
     network: Network

@@ -153,8 +153,10 @@ class Noise:
     Args:
         step: The step's number.
         rows: The seed and the replica of each row.
-        cloud: Returns the distribution N(0, Xi) of the replicas; None if there are no replicas.
-        path: Separates the draws of others, such as a reference model, from the replicas'.
+        cloud: A function that returns the distribution N(0, Xi), where Xi is the replica covariance. It is None where
+            that covariance is not available, as in `dsgd.wrap`.
+        path: Further keys of every draw. They give another model, such as a twin, other random numbers than the
+            replicas get.
     """
 
     step: int
@@ -173,7 +175,7 @@ class Noise:
         return shared_normal_rows(matrix, self.rows, *self.path, purpose, self.step, sample)
 
     def coefficients(self, size: int, purpose: str, sample: int = 0) -> np.ndarray:
-        """Return standard normal numbers (rows, size), for samples of the replicas' distribution.
+        """Return standard normal numbers (rows, size), the coefficients of one sample of N(0, Xi) per row.
 
         A replica's numbers do not depend on which replicas are in this process.
         """

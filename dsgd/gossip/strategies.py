@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class Mix(Protocol):
-    """The mixing function: `mix(p)` is W_t p, and p itself only if W_t is the identity; `mix(p, u)` is W_t p + u."""
+    """The mixing function: `mix(p)` is W_t p, and `mix(p, u)` is W_t p + u.
+
+    `mix(p)` returns a new object, except that it may return `p` itself if W_t is the identity.
+    """
 
     def __call__(self, p: Params, plus: Scaled | None = None) -> Params: ...
 

@@ -42,8 +42,8 @@ def wrap(
 ) -> Wrapped:
     """Use SAM or another gradient method in a torch training script, around any optimizer.
 
-    Running statistics of normalisation layers change once per step, at the parameters. Steps work inside
-    `torch.autocast`. For 16-bit parameters the method computes in float32.
+    Running statistics of normalisation layers change once per step, in the forward pass at the unperturbed parameters.
+    Steps work inside `torch.autocast`. For 16-bit parameters the method computes in float32.
 
     Args:
         gradient: The method as an object of `dsgd.gradients`, such as `Sam(rho=0.05)`; not its name.

@@ -16,7 +16,7 @@ class Training:
         topology: The run's schedule of mixing matrices, without its local steps; None outside a run.
         algorithm: The name of the algorithm that the run was given.
         local_steps: The steps from one gossip to the next.
-        plan: The rounds and the share of every gossip; None if they change.
+        plan: The `Plan` that every gossip step follows; None if the plan changes during the run.
         optimizer: The optimizer's name.
         momentum: The momentum of SGD; None for every other optimizer.
         nesterov: True for Nesterov's momentum.
@@ -25,7 +25,8 @@ class Training:
         gradient_noise: The root mean square length of the noise that is added to each gradient.
         clips: True if long gradients are scaled down.
         own_data: True if each replica draws from a share of its own.
-        together: The reason why all replicas take their gradients at one point; empty if they spread.
+        together: The reason why all replicas take their gradients at the same parameters; empty if their parameters may
+            differ.
         modified_by: The settings that change the gradients or the gossip, such as clip_norm.
     """
 

@@ -107,14 +107,17 @@ class Snapshot:
         statistics: The running statistics (n, numbers) of batch normalisation, if any.
         twin_statistics: Those of each twin, (1, numbers).
         recalibrate: Compute the mean model's running statistics from training examples.
-        rule: The stability of the next step, for metrics of linear stability theory, if there is a closed form.
-        scales: What the optimizer divides its steps by, a positive number for each parameter (d,): "" for the mean over
-            the replicas, and one for each twin. Empty for an optimizer that does not scale each parameter by itself.
+        rule: The properties of the next step that determine its linear stability, such as learning rate and momentum;
+            None if the stability has no closed form.
+        scales: What the optimizer divides its steps by, a positive number for each parameter (d,). The key "" has the
+            mean over the replicas, and each twin's name has the numbers of that twin. Empty for an optimizer that does
+            not scale each parameter by itself.
         test_shards: The indices of each replica's own test examples; None if they have none.
         peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
         replicas: The number of each row's replica, if they are not 0 to n - 1.
         losses: Each replica's sum of mini-batch losses and their number (n, 2), since a metric last read them.
-        by_epochs: True while a run with light evaluation is trained, by default one by epochs or rounds.
+        by_epochs: True during the training of a run with light evaluation, which is the default for runs by `epochs`,
+            `rounds` or `tokens`, and on a text file.
         last: False if more steps follow.
         local_parameters: The patterns for the names of the parameters that stay with their replica.
         validation: The validation examples, if the data have some.
@@ -167,8 +170,9 @@ class Snapshot:
     def judged(self) -> Judged:
         """Return the models for an evaluation: the replicas, their mean and the twins.
 
-        The averaged model has `mean_statistics`, or with `recalibrate` the running statistics of 10,000 training
-        examples. The twins have their own. The averaged model takes its Python attributes from the first replica.
+        The averaged model has the mean of the replicas' running statistics, or with `first_statistics` those of the
+        first replica. With `recalibrate`, its running statistics are computed from 10,000 training examples instead.
+        Each twin has its own running statistics. The averaged model takes its Python attributes from the first replica.
         """
         import torch
 
@@ -235,7 +239,10 @@ class Snapshot:
 
 @dataclass(frozen=True)
 class Judged:
-    """The models of a snapshot for evaluation: their rows include the running statistics."""
+    """The models of a snapshot for evaluation.
+
+    Each row holds a model's parameters, followed by its running statistics if it has any.
+    """
 
     network: Network
     replicas: Params
@@ -266,7 +273,8 @@ class MetricTraits:
 
     Args:
         check: A method `(data, module)` that raises ValueError if the metric does not fit them, before the run starts.
-        apart: The parameters that are part of its column names. Two metrics of a kind in a run must differ in them.
+        apart: The names of the metric's fields whose values appear in its column names. Two metrics of the same class
+            in a run must differ in at least one of these fields.
         reads_gauges: The metric needs `Snapshot.gauges`.
         reads_scales: The metric needs `Snapshot.scales`.
         reads_rule: The metric needs `Snapshot.rule`.

@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 class Model(Protocol):
     """A model: a frozen dataclass that builds a torch module; its fields are parameters.
 
-    A model of your own may build any module: each run checks it against a plain PyTorch loop. Those of dsgd are not
-    checked, so they must be deterministic, change nothing in place, and treat examples separately, but for
-    `dsgd.ensemble.kernels.batch_norm` and `dsgd.ensemble.kernels.simplified_batch_norm`.
+    A model of your own may build any module: each run checks it against a plain PyTorch loop. dsgd's built-in models
+    are not checked, so their modules must be deterministic, change nothing in place, and treat examples separately. The
+    only exceptions are the layers of `dsgd.ensemble.kernels.batch_norm` and
+    `dsgd.ensemble.kernels.simplified_batch_norm`.
 
     `ModelTraits` and `StartTraits` list what a model may declare besides, `ModuleTraits` what its module may.
     """
@@ -46,7 +47,8 @@ class ModelTraits:
 
     Args:
         criterion: "output" for a model whose output is itself the loss.
-        reads_tokens: False for a model that would take tokens (`DataSet.tokens`) for numbers.
+        reads_tokens: False for a model that would mistake token ids (`DataSet.tokens`) for numeric features. dsgd does
+            not train such a model on tokens.
         least_batch_size: The smallest mini-batch that the model can use; 2 with batch normalisation.
         of_user: True for a model of dsgd that wraps a user's module. All such modules are checked before a run.
         original: The user's module with its state, if `build` returns copies of it.

@@ -42,7 +42,9 @@ class Verdicts:
     def verb(self, verb: str, *names: str) -> str:
         """Inflect a verb for a singular subject, and negate it as the verdicts on these claims require.
 
-        A refuted claim only misses its bounds. So the sentence should name the bound, unless that is "no effect".
+        "Refuted" means only that the value lies outside the claim's bounds, so a smaller effect may still exist. Your
+        sentence should therefore name the bound, as in "does not lower the loss by 10 %", unless the bound is "no
+        effect".
 
         Returns:
             For "lower": "lowers" if all claims are supported, "does not lower" if all are refuted, "does not always

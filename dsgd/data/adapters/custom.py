@@ -93,7 +93,8 @@ def from_torch(
             DataLoader of one, whose sampler, collator and workers then apply.
         workers: With `lazy`, the number of processes that prefetch; by default the DataLoader's, or else 0.
         inputs: The keys of a mapping that the model receives. Other keys with one number or string are kept as columns.
-        pad_id: The id of the padding token; by default that of the texts' padding, of the collator, or of the model.
+        pad_id: The id of the padding token. By default dsgd uses the id that the texts have where their
+            `attention_mask` is 0, or else the pad id of the collator, or else that of the model.
 
     Returns:
         A dataset for the setting `task`.
@@ -204,11 +205,12 @@ def from_hugging_face(
             receives.
         y: The label column. String labels are numbered in sorted order. A `ClassLabel`'s classes are matched by name.
         train: The name of the training split.
-        test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid". Beside
-            the test split, such a split becomes the validation set.
+        test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid". If the dataset has a
+            test split too, a split with one of these two names becomes the validation set.
         classes: The number of classes; by default the largest label determines it.
         labels: The label type, as in `from_torch`. "next_token" needs no label column.
-        pad_id: The id of the padding token; by default that of the texts' padding, or of the model.
+        pad_id: The id of the padding token. By default dsgd uses the id that the texts have where their
+            `attention_mask` is 0, or else the pad id of the model.
 
     Returns:
         A dataset for the setting `task`.

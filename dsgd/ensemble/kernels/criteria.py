@@ -34,8 +34,8 @@ class LossTraits:
 
     Args:
         smooth: False for a loss that is not C^4 in the outputs.
-        capturable: A CUDA graph can stand for the loss: it reads no number of Python's that changes over the run. By
-            default that holds for the losses of torch and dsgd.
+        capturable: True if dsgd may replay a CUDA graph instead of calling the loss. The loss must then read no Python
+            number that changes during the run. By default that holds for the losses of torch and dsgd.
         decision_threshold: For a binary loss, the output above which the model predicts the label 1: 0 for logits, 0.5
             for probabilities. Labels of 0 and 1 then have an accuracy, and reach the loss in the outputs' shape.
     """

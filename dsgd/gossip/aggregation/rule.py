@@ -30,8 +30,8 @@ class AggregationTraits:
 
     Args:
         least_messages: The fewest messages that it can combine. A replica with fewer in a round keeps its own vector.
-        least_degree: The fewest neighbours with which replicas still come to agree, if that is more. It is asked only
-            of a node that does not hear all others.
+        least_degree: The fewest neighbours with which replicas still come to agree, if that is more than
+            `least_messages`. This minimum does not apply to a node that receives from all other nodes.
         withstands: A method `withstands(k)` that returns how many of k messages may be forged, if there is a limit.
         by_coordinate: True if it treats each of the d numbers by itself. It then gets long vectors in pieces.
     """

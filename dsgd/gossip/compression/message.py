@@ -63,7 +63,10 @@ class Compressed(Params):
 
     @classmethod
     def counted_as(cls, received: Params, size: int) -> Compressed:
-        """Return a message without a format: it counts as `size` bytes, but between machines whole vectors travel."""
+        """Return a message that counts as `size` bytes, for a compressor that defines no encoding.
+
+        Receivers get the vectors `received`, which are sent at their full size between machines.
+        """
         if isinstance(size, bool) or not isinstance(size, int) or size < 0:
             raise bad_value("size", size, "a whole number of bytes, at least 0")
         message = cls(received, Noise(0, ()), [received.matrix], lambda tensors, senders: tensors[0])

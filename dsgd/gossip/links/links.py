@@ -24,7 +24,8 @@ class Moment:
         seed: The run's seed.
         step: The step's number, from 0 on.
         gossip_step: The step at which its round of local steps ends with a gossip; without local steps, `step`.
-        place: How many parts of the same class stand before this one, where several act together.
+        place: If the setting `links` is a list, the number of earlier entries of the same class. `random` uses it, so
+            that such entries draw different numbers.
     """
 
     n: int

@@ -355,8 +355,8 @@ class Results(Mapping[Key, History]):
         """Return the runs that have the given settings.
 
         Args:
-            settings: Values of swept settings, or their names from `dsgd.named`, such as `topology="ring"`. Any
-                spelling that trains a run also selects it.
+            settings: Values of swept settings, or their names from `dsgd.named`, such as `topology="ring"`. A setting
+                may have any name that sets it for training, such as `topology` or `topology.graph`.
 
         Raises:
             InputError: No run matches.
@@ -638,8 +638,9 @@ class Results(Mapping[Key, History]):
                 orders the values.
             style: Like `hue`, for the line style.
             band: The error band: "ci" for Student's 95 % confidence interval, "std" for one standard deviation, "range"
-                for minimum to maximum, or None for no band. Below five seeds, the single runs are drawn too. By
-                default, or with "auto", they then replace the confidence interval.
+                for minimum to maximum, or None for no band. Below five seeds, the single runs are drawn too. The
+                default, "auto", draws the confidence interval for five or more seeds, and only the single runs for
+                fewer.
             percent: Show accuracies and other fractions as percentages. A list names the metrics to show that way.
             log: The logarithmic axes: "x", "y", "xy" or "". By default, axes whose values span a wide range.
             over: Settings to average over, in addition to the seed.
@@ -709,8 +710,9 @@ class Results(Mapping[Key, History]):
             target: Report the median steps, bytes and seconds to one or more targets, such as 0.8 or
                 `"test_loss_mean_model <= 0.5"`. `measured` may then choose among these three costs.
             flag: Annotate cells instead of warning, as `dsgd table` does. A cell gets † if a run failed to learn or
-                oscillates, and ‡ if others oscillate and dsgd cannot judge it. A cell also names a seed that is an
-                outlier. In LaTeX, a note replaces the column of a setting that all runs share.
+                oscillates. It gets ‡ if other runs in the table oscillate, and dsgd cannot tell whether this cell's
+                runs do. A cell also names a seed that is an outlier. In LaTeX, a note replaces the column of a setting
+                that all runs share.
             math: Pass the formulas between dollar signs and the citations in `labels` to LaTeX. All else stays text.
 
         Returns:

@@ -75,8 +75,9 @@ def tune(
     Each combination of the other swept settings, such as one topology, is an arm. An arm gets the learning rate with
     the best mean validation score over the seeds. The test set is not used.
 
-    If the best learning rate lies at an end of the grid, dsgd widens the grid. A learning rate next to one that failed
-    is skipped, with a warning if it scores best, unless `confirm_on` confirms it.
+    If the best learning rate lies at an end of the grid, dsgd widens the grid. A learning rate fails if a run diverges
+    or its score collapses. Its neighbours in the grid are skipped: they are trained, but not chosen unless `confirm_on`
+    confirms them. dsgd warns if a skipped learning rate scores best.
 
     By default, runs with the metric `optimum` hold nothing out, and are scored by their final squared distance to the
     optimum. If their steps have no randomness, the best learning rate wins even next to one that failed.
@@ -84,8 +85,8 @@ def tune(
     For another hyperparameter, the best value without a diverged run wins. Its grid grows only by values that the run
     accepts, and by integers if all given values are integers.
 
-    With several settings in `search`, an arm tries every combination of those that it has. Only the grid of the
-    learning rate grows, or else that of the arm's first setting.
+    With several settings in `search`, an arm tries every combination of the settings that apply to its run. Only the
+    grid of the learning rate grows. If `search` lacks `lr`, the grid of the arm's first searched setting grows instead.
 
     Args:
         make: An optional base run, or the methods to compare as `dsgd.named(ours=run, baseline=other)` or such a dict.
@@ -113,7 +114,8 @@ def tune(
         storage: A shared path or a URL such as `s3://bucket/name`. It keeps a copy of `out`, from which the same call
             resumes on any machine.
         confirm_on: New values, such as `{"seed": [102, 103, 104]}`, on which dsgd trains both a skipped best learning
-            rate and the cautious choice. The skipped one wins if none of its runs fails and it scores better again.
+            rate and the best one that was not skipped. The skipped one wins if none of its runs fails and it scores
+            better again.
         search: The numeric setting to tune, as in `search="clip_norm", clip_norm=[0.5, 1]`, or a list of several, such
             as `["lr", "algorithm.beta"]`.
         values: Keywords of `dsgd.Run`, and dotted keys. They change a given run as `Run.with_settings` does. Lists,

@@ -275,8 +275,8 @@ class Warmup:
     `learning_rate.warmup=20`.
 
     Args:
-        schedule: A schedule without a warm-up of its own; beside the run's `lr` also a function from a torch optimizer
-            to its scheduler.
+        schedule: A schedule without a warm-up of its own. If the run sets `lr`, it may also be a function from a torch
+            optimizer to its scheduler.
         warmup: The number of steps of the warm-up.
         floor: The factor at step 0.
         warmup_epochs: The epochs of the warm-up, in place of `warmup`.

@@ -123,12 +123,14 @@ class OptimizerTraits:
         linear: The update is linear in gradients, memory and parameters, as that of SGD. Some algorithms need that.
         decay: The parameters that weight decay acts on.
         momentum: The factor of its momentum; None if it has no such parameter.
-        divisor: A method `(memory)` of one that scales each parameter's step. It returns what the last direction was
-            divided by, (rows, d), for `Snapshot.scales`.
-        in_place: Its `update` has a fifth argument, a `Spare`, and may overwrite what that names. The tensors of `init`
-            must each have memory of their own. A subclass with another `init` or `update` does not inherit it.
-        update_with: `update` with a fifth argument, a `Replace`, through which it passes its new moments before it uses
-            them. `optimizer_state` needs it. A subclass with another `update` does not inherit it.
+        divisor: If the optimizer scales each parameter's step, as AdamW does, `divisor(memory)` returns what the last
+            direction was divided by, (rows, d), for `Snapshot.scales`.
+        in_place: Its `update` has a fifth argument, `spare`. It may overwrite the gradients if `spare.grads` is True,
+            and the tensors of `memory` if `spare.memory` is True. Each tensor that `init` returns must have its own
+            storage. A subclass with another `init` or `update` does not inherit `in_place`.
+        update_with: A method like `update`, whose fifth argument is a function `replace(first, second)`. The optimizer
+            calls this function with two dicts of its new moments, and then uses the values that it returns. The setting
+            `optimizer_state` needs this method. A subclass with another `update` does not inherit it.
         lr_by_row: It also works if `lr` is a vector with one number per replica. Runs that differ in their
             learning rates may then train together. A subclass of one of dsgd's optimizers does not inherit it.
     """

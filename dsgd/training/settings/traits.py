@@ -12,13 +12,13 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class FileTraits:
-    """The optional method of a part, or of a value in its fields, that reads files.
+    """The optional methods of a component that reads files. An object in a component's field may define them too.
 
     Args:
-        files: A method that returns the user's files that also decide the result. They count in the run's key, and are
-            copied into its folder.
+        files: A method that returns the user's files that also decide the result. They count in the hash that
+            identifies the run, and are copied into the run's folder.
         downloaded_files: A method of a model that downloads files if need be, and returns their paths on this machine.
-            They count in the run's key too, but are not copied.
+            They count in that hash too, but are not copied.
     """
 
     files: Callable[[], Iterable[Path]] | None = None

@@ -30,20 +30,15 @@ from .speed import cpu_name
 OWN_LOOP = """train.py config/train_shakespeare_char.py --device=cpu --compile=False --eval_iters=20 --log_interval=1
 --block_size=64 --batch_size=12 --n_layer=4 --n_head=4 --n_embd=128 --max_iters=2000 --lr_decay_iters=2000
 --dropout=0.0"""
-RECIPE = """
+EXAMPLE = Path(__file__).resolve().parents[1] / "docs" / "examples" / "nanogpt_on_shakespeare.py"
+RECIPE = f"""
+import runpy
 import sys
 import dsgd
-from model import GPT, GPTConfig
 
-config = GPTConfig(block_size=64, vocab_size=65, n_layer=4, n_head=4, n_embd=128, bias=False)
-result = dsgd.train(
-    task={"name": "text", "file": "data/shakespeare_char/input.txt", "context": 64}, model=lambda: GPT(config),
-    n=1, topology="complete", batch_size=12, steps=2000, clip_norm=1, seed=int(sys.argv[1]), out=sys.argv[2],
-    optimizer={"name": "adamw", "beta2": 0.99, "weight_decay": 0.1, "decay": "weights"},
-    learning_rate={"name": "cosine", "lr": 0.001, "warmup": 100, "floor": 0.0099, "final": 0.1},
-    measure_every=int(sys.argv[3]) or None,
-)
-print(f"val loss {result.history[-1]['test_loss_mean_model']:.4f}")
+run = runpy.run_path({str(EXAMPLE)!r})["run"]
+result = dsgd.train(run, seed=int(sys.argv[1]), out=sys.argv[2], measure_every=int(sys.argv[3]) or None)
+print("val loss", round(result.history[-1]["test_loss_mean_model"], 4))
 """
 OPENING = """
 import sys

@@ -36,7 +36,7 @@ SCRIPTS = (
 TITLE = """# Five convex experiments
 
 Measured by `OMP_NUM_THREADS=1 python -m benchmarks.convex` on {cpu}, {cores} cores, in {rounds} rounds.
-[The guide](../../docs/guides/convex.md#five-published-experiments) has the scripts.
+[The gallery](../../docs/start/gallery.md) has the scripts.
 
 ## CPU time
 

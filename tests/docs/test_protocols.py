@@ -1,4 +1,4 @@
-"""The command and the example files of docs/guides/protocols.md train at toy size, on data from a local server."""
+"""The command of docs/guides/protocols.md and the gallery's files train at toy size, on data from a local server."""
 
 import shlex
 import warnings

@@ -34,6 +34,10 @@ def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys, mon
     assert readme.missing_lines(rows, printed, rel=inf) == []
 
 
+def test_readme_has_at_most_900_words():
+    assert len(readme.README.split()) <= 900
+
+
 def test_other_words_and_numbers_are_noticed():
     printed = "ring  70.7 ± 8.3\ntorus 84.0"
     assert readme.missing_lines("ring 71 ± 8.2\n\ntorus 84.0", printed) == []

@@ -198,10 +198,17 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
     assert {one["verdict"] for one in found} == {"supported"}
 
 
-def test_the_speed_in_readme_is_that_of_the_benchmark_of_whole_jobs():
-    page = (ROOT / "benchmarks" / "results" / "jobs.md").read_text("utf-8")
-    rows = re.findall(r"^\| (`.*?) \| (?:one model|dsgd) \| ([\d.]+) \|", page, re.M)
-    ratios = {job.replace("`", ""): f"{float(ratio):.1f}" for job, ratio in rows}
-    text = " ".join((ROOT / "README.md").read_text("utf-8").split())
-    assert f"ten epochs takes {ratios['epochs=10']} times as long" in text
-    assert f"469 steps that ratio is {ratios['steps=469']}, or {ratios['steps=469 evaluation=light']} with" in text
+@pytest.mark.parametrize(
+    ("benchmark", "job", "sentence"),
+    [
+        ("small_runs", "built-in model, 10,000 steps, CPU time", "of 10,000 steps take {} times as long"),
+        ("language_models", "dsgd with the default evaluations", "takes {} times as long as in its `train.py`"),
+        ("jobs", "`epochs=10`", "take {} times as long as one LeNet-5"),
+        ("jobs", "`steps=469`", "for 469 steps that ratio is {},"),
+        ("jobs", "`steps=469 evaluation=light`", "or {} with `evaluation=light`"),
+    ],
+)
+def test_the_speed_in_readme_is_that_of_the_benchmarks(benchmark, job, sentence):
+    page = (ROOT / "benchmarks" / "results" / f"{benchmark}.md").read_text("utf-8")
+    (ratio,) = re.findall(rf"^\| {job} \| [^|]* \| ([\d.]+) \|", page, re.M)
+    assert sentence.format(f"{float(ratio):.1f}") in " ".join((ROOT / "README.md").read_text("utf-8").split())

@@ -1,0 +1,83 @@
+"""The gallery has every example of a published experiment, and its numbers are those of the benchmarks."""
+
+import re
+import runpy
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.helpers.readme import README, ROOT
+from tests.language.test_runs import TEXT, stand_in
+
+EXAMPLES = ROOT / "docs" / "examples"
+SCRIPTS = runpy.run_path(str(ROOT / "docs" / "pictures" / "gallery.py"))["SCRIPTS"]
+GALLERY = (ROOT / "docs" / "start" / "gallery.md").read_text("utf-8")
+REPEATED, _, CONFIGURED = GALLERY.partition("\n## Configured")
+CONVEX = (ROOT / "benchmarks" / "results" / "convex.md").read_text("utf-8")
+LANGUAGE = (ROOT / "benchmarks" / "results" / "language_models.md").read_text("utf-8")
+TIMES = re.findall(r"^\| (\d): `(\w+\.py)` .* \| ([\d.]+) and ([\d.]+) s \|$", CONVEX, re.M)
+
+
+def entry_of(script):
+    (entry,) = (section for section in REPEATED.split("\n### ")[1:] if f"[{script}]" in section)
+    return entry
+
+
+def compared_numbers(entry):
+    """Return the pairs of a reference and dsgd's number in the table of an entry."""
+    pairs = re.findall(r"^\| .* \| ([-\d.]+) \| ([-\d., ]+) \|$", entry, re.M)
+    assert len(pairs) == entry.count("\n|") - 2 > 0
+    return pairs
+
+
+def test_every_script_is_short_and_has_its_picture():
+    assert len(SCRIPTS) == REPEATED.count("\n### ") == 6
+    for script in SCRIPTS:
+        assert f"/gallery/{script.stem}.svg)" in entry_of(script.name)
+        assert len(script.read_text("utf-8").splitlines()) <= 25
+
+
+def test_every_protocol_is_listed_as_not_run():
+    files = [file.name for file in (EXAMPLES / "protocols").glob("*.yaml")]
+    assert sorted(re.findall(r"\[(\w+\.yaml)\]", CONFIGURED)) == sorted(files)
+
+
+@pytest.mark.parametrize("row", range(5))
+def test_a_convex_entry_has_the_time_and_numbers_of_the_benchmark(row):
+    number, script, seconds, _ = TIMES[row]
+    measured = re.findall(rf"^\| {number} \| [^|]* \| ([-\d.]+)[ ;][^|]*\| (\S+) \| yes \|$", CONVEX, re.M)
+    assert f"{script}), {seconds} s" in entry_of(script)
+    assert set(compared_numbers(entry_of(script))) <= set(measured)
+
+
+def test_readme_has_the_range_of_the_convex_times():
+    ours, numpy = ([float(row[column]) for row in TIMES] for column in (2, 3))
+    assert f"{min(ours):.0f}–{max(ours):.0f} s, against NumPy's {min(numpy):.2f}–{max(numpy):.0f} s" in README
+
+
+def test_nanogpt_has_the_time_and_losses_of_the_benchmark():
+    entry = entry_of("nanogpt_on_shakespeare.py")
+    (seconds,) = re.findall(r"default evaluations .* \| (\d+) and", LANGUAGE)
+    ((reference, losses),) = compared_numbers(entry)
+    assert f".py), {seconds} s" in entry
+    assert f"is {losses}, with" in LANGUAGE
+    assert f"prints {reference}," in LANGUAGE
+    median = sorted(map(float, losses.split(",")))[1]
+    assert f"a loss of {median:.2f}, against its own loop's {float(reference):.2f}" in README
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.filterwarnings("ignore")
+def test_the_script_for_nanogpt_draws_its_figure(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setitem(sys.modules, "model", SimpleNamespace(GPT=stand_in, GPTConfig=SimpleNamespace))
+    text = Path("data/shakespeare_char/input.txt")
+    text.parent.mkdir(parents=True)
+    text.write_text(TEXT, "utf-8")
+    script = (EXAMPLES / "nanogpt_on_shakespeare.py").read_text("utf-8")
+    exec(script.replace("steps=2000", "steps=2").replace('"warmup": 100', '"warmup": 1'), {"__name__": "__main__"})
+    assert "test loss" in capsys.readouterr().out
+    assert Path("nanogpt_on_shakespeare.pdf").exists()

@@ -29,6 +29,35 @@ def test_with_noise_the_rate_keeps_its_margin(tmp_path):
     assert [run.lr for run in tuned.values()] == [0.5]
 
 
+@pytest.mark.parametrize("score", [None, "steps until distance_to_optimum_replicas_mean <= 0.02"])
+@pytest.mark.filterwarnings("ignore:minimize")
+def test_a_rate_that_levels_off_below_the_start_has_not_failed(tmp_path, score):
+    run = RUN.with_settings(gradient_noise=1e-20, algorithm="adapt_then_combine", n=8, **{"task.zeta": 2})
+    tuned = dsgd.tune(run, lr=[0.02, 0.05, 0.5, 1.5], widen=0, minimize=score, out=tmp_path)
+    errors = {key["lr"]: rows[-1][DISTANCE] for key, rows in dsgd.load_runs(tmp_path / "tuning").items()}
+    assert errors[0.05] < (errors[0.05] + 1) / 2 < errors[0.5] < 1 < errors[1.5]  # the start is 1
+    (choice,) = tuned.choices.values()
+    assert (choice.best, choice.failed) == (0.05, (1.5,))
+
+
+@pytest.mark.filterwarnings("ignore:lr")
+@pytest.mark.parametrize(("topology", "warns"), [("ring", True), ("complete", False)])
+def test_a_searched_setting_without_an_effect_needs_no_more_values(tmp_path, recwarn, topology, warns):
+    """On the complete graph, a second gossip step changes only the rounding."""
+    gossip = {"name": "repeated", "times": 2}
+    run = RUN.with_settings(algorithm="adapt_then_combine", gossip=gossip, n=8, steps=5, **{"task.zeta": 1})
+    grid = {"lr": [0.1, 0.2], "gossip.times": [2, 3]}
+    dsgd.tune(run.with_settings(topology=topology), search=[*grid], **grid, widen=0, out=tmp_path)
+    assert any("gossip.times: the value" in str(warning.message) for warning in recwarn) == warns
+
+
+def test_the_label_of_the_error_fits_into_the_figure(tmp_path):
+    results = dsgd.sweep(RUN, algorithm=["dsgd", "extra"], steps=2, out=tmp_path)
+    figure = results.plot(DISTANCE, "suboptimality", hue="algorithm", width=6.75)
+    figure.canvas.draw()
+    assert figure.axes[0].yaxis.label.get_window_extent().y1 <= figure.bbox.y1
+
+
 @pytest.mark.parametrize(
     ("settings", "random"),
     [

@@ -13,7 +13,7 @@ from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.outcomes import outcome
-from dsgd.study.sweeps.tuning import RATES, Choice, Scores, choose_rate, scores_of
+from dsgd.study.sweeps.tuning import KEPT, RATES, Choice, Scores, choose_rate, scores_of
 from dsgd.targets import column_of
 
 if TYPE_CHECKING:
@@ -43,21 +43,21 @@ class Criterion:
     target: Target | None = None
     cost: str = ""
 
-    def choice(self, runs: Results, room: int, setting: str = "lr", noisy: bool = True) -> Choice:
-        """Choose among the runs of one arm; `room` learning rates may still be added. `choose_rate` has `noisy`."""
+    def choice(self, runs: Results, room: int, setting: str = "lr", noisy: bool = True, kept: float = KEPT) -> Choice:
+        """Choose among the runs of one arm; `room` learning rates may still be added. `choose_rate` has the rest."""
         failed = None
         if function := self.function:
             scores, worst = scores_of(runs, lambda rows: _signed(self.sign, function(rows)), setting), -math.inf
         elif target := self.target:
             # A rate has not failed by missing the target. It has if it falls back towards the untrained model.
-            failed = choose_rate(*_last_scores(runs, target.column, target.sign, setting)).failed
+            failed = choose_rate(*_last_scores(runs, target.column, target.sign, setting), kept=kept).failed
             costs = (number_in(row.get(self.cost)) or 0.0 for rows in runs.values() for row in rows)
             worst = -2 * max(costs, default=0.0)
             scores = scores_of(runs, lambda rows: _signed(LOWER, _cost_or_more(rows, target, self.cost)), setting)
         else:
             scores, worst = _last_scores(runs, self.name, self.sign, setting)
         if setting in RATES:
-            return choose_rate(scores, worst, room, failed=failed, noisy=noisy)
+            return choose_rate(scores, worst, room, failed=failed, noisy=noisy, kept=kept)
         # Other settings need not grow unstable as they rise: only divergence fails, and it bars no neighbour.
         means = choose_rate(scores, worst).means
         failed = tuple(value for value in means if None in scores[value])

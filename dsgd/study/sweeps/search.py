@@ -7,6 +7,7 @@ An arm has a line for each combination of these values, and takes the best choic
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -96,8 +97,15 @@ class Search:
             named = f" for {arm}" if arm.settings else ""
             for name, value in self.fixed_in(best).items():
                 tried = [self.fixed_in(line)[name] for line in lines[arm]]
-                if value in (min(tried), max(tried)):
+                others = [choices[line] for line in lines[arm] if self.fixed_in(line)[name] != value]
+                if value in (min(tried), max(tried)) and not _is_tied(choices[best], others):
                     yield f"{name}: the value {value:g} is at an end of those tried{named}; add values if it has more"
+
+
+def _is_tied(best: Choice, others: Iterable[Choice]) -> bool:
+    """Return True if another choice has the best score up to rounding, so that the setting has no effect there."""
+    scores = (other.means[other.rate] for other in others if other.best is not None)
+    return any(math.isclose(score, best.means[best.rate]) for score in scores)
 
 
 def has_setting(make: Callable[..., Run], name: str, values: Sequence[Any]) -> bool:

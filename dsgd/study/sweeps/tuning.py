@@ -84,6 +84,7 @@ def choose_rate(
     failed: tuple[float, ...] | None = None,
     *,
     noisy: bool = True,
+    kept: float = KEPT,
 ) -> Choice:
     """Choose the rate with the highest mean score that has no failed neighbour; of equal ones the lowest.
 
@@ -98,10 +99,11 @@ def choose_rate(
         margin: False takes the highest mean, whatever failed. A single rate is always taken.
         failed: The rates that have failed, if another measurement than the scores decides that.
         noisy: False for runs without random steps, whose stable rates stay stable. Then a failure bars no neighbour.
+        kept: The fraction of the best gain below which a run has failed, in place of a half.
     """
     rates = sorted(scores)
     means = {rate: fmean(untrained if one is None else one for one in scores[rate]) for rate in rates}
-    failed = _failed(scores, means, untrained) if failed is None else failed
+    failed = _failed(scores, means, untrained, kept) if failed is None else failed
     avoided = failed if margin and len(rates) > 1 else ()
     barred = {*avoided}
     if noisy:
@@ -116,9 +118,9 @@ def scores_of(runs: Results, score: Callable[[History], float | None], setting: 
     return {lr: [None if "diverged" in rows[-1] else score(rows) for rows in some.values()] for (lr,), some in by_rate}
 
 
-def _failed(scores: Scores, means: Mapping[float, float], untrained: float) -> tuple[float, ...]:
-    least = (1 - KEPT) * untrained + KEPT * max(means.values())
-    learns = next((rate for rate, mean in means.items() if mean >= least > untrained), math.inf)
+def _failed(scores: Scores, means: Mapping[float, float], untrained: float, kept: float) -> tuple[float, ...]:
+    least = (1 - kept) * untrained + kept * max(means.values())
+    learns = next((rate for rate, mean in means.items() if mean >= least and mean > untrained), math.inf)
     return tuple(rate for rate in means if any(one is None or (rate > learns and one < least) for one in scores[rate]))
 
 

@@ -170,17 +170,21 @@ class TuningJob:
         if criterion.is_missing(runs):
             got = f"got {criterion.name}, which {self.search.arm_of(line)} does not measure"
             raise KnobError("maximize" if self.maximize else "minimize", f"{got}; expected a score of all methods")
-        choice = criterion.choice(runs, room, setting, self._is_noisy(runs, criterion))
+        if convex := self._convex_runs(runs, criterion):
+            # A stable run may level off at any error, so it fails only by ending above its start.
+            choice = criterion.choice(runs, room, setting, noisy=any(map(has_random_steps, convex)), kept=0.0)
+        else:
+            choice = criterion.choice(runs, room, setting)
         if room and setting not in RATES:
             return replace(choice, wanted=self._next_value(line, choice))
         return choice
 
-    def _is_noisy(self, runs: Results, criterion: Criterion) -> bool:
-        """Return False if the score is a column of `optimum`, and no run has random steps."""
+    def _convex_runs(self, runs: Results, criterion: Criterion) -> list[Run]:
+        """Return the runs if all are scored by a column of `optimum`, and else none."""
         if not names_optimum(criterion.name):
-            return True
-        made = (self.make(**dict(key.settings)) for key in runs)
-        return any(has_random_steps(run) or not measures_optimum(run) for run in made)
+            return []
+        made = [self.make(**dict(key.settings)) for key in runs]
+        return made if all(map(measures_optimum, made)) else []
 
     def _next_value(self, line: Key, choice: Choice) -> float | None:
         """Return a value that the runs support beyond the end of the grid, if the best one lies there."""

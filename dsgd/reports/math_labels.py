@@ -32,6 +32,14 @@ def with_math(labels: Mapping[str, str]) -> dict[str, str]:
     return marked
 
 
+def relabelled(text: str, labels: Mapping[str, str]) -> str:
+    """Return the label of a text. A text such as "lr = 0.1" that has none gets the label of its setting."""
+    name, equals, value = text.partition(" = ")
+    if text not in labels and labels.get(name):
+        return labels[name] + equals + value
+    return labels.get(text, text)
+
+
 def markup_in(labels: Mapping[str, str], pattern: str = f"{FORMULA}|{CITATION}") -> list[str]:
     """Return the formulas and citations of the labels that may have some, the longest first."""
     pieces: list[str] = []

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.digits import PLAIN, Unit
 from dsgd.reports.figures import COLOURS, INK, STYLE, Figure, rendered
-from dsgd.reports.math_labels import formulas_in, in_figure
+from dsgd.reports.math_labels import formulas_in, in_figure, relabelled
 from dsgd.reports.plots import (
     MARKERS,
     MOST_MARKERS,
@@ -50,6 +50,7 @@ ENDINGS = (".pdf", ".svg", ".png")
 LOWEST, WIDEST = 0.72, 2.4  # a panel's height by its width, and inches of the height at most
 FLATTEST = 1.8  # inches of the height at least, however many panels share the width
 AXIS, LETTER = 0.35, 0.06  # inches of the x-axis with its label, and of a letter in a label
+MARGINS = 0.15  # inches above and below a panel, which its y-label cannot use
 Y_AXIS = 0.6  # inches of the y-axis with its ticks and label
 SHORT_LABEL = 24  # letters of an x-label that always stays on one line
 FEW_MARKERS = 5  # of a curve whose dashes must stay visible
@@ -234,7 +235,7 @@ def drawn(
         _draw_formulas(drawing, formulas)
         lines += _wrap_xlabels(drawing.axes, width / columns)
         drawing.set_figheight(height or tall + LINE * lines)
-        room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS) / LETTER)
+        room = int(((drawing.get_figheight() - LINE * lines) / rows - AXIS - MARGINS) / LETTER)
         _wrap_labels(drawing.axes, int((width / columns - AXIS) / LETTER), room, formulas)
     return drawing
 
@@ -400,7 +401,7 @@ def renamed(text: str, labels: Mapping[str, str]) -> str:
     """Return a text for print. A label replaces all of it, the name of a curve, or one setting in that name."""
     name, remark = (text, "") if text in labels else _remarked(text)
     parts = [name] if name in labels else name.split(", ")
-    return in_figure(", ".join(labels.get(part, part) for part in parts) + remark, labels)
+    return in_figure(", ".join(relabelled(part, labels) for part in parts) + remark, labels)
 
 
 def _wide(texts: Sequence[str]) -> float:

@@ -59,3 +59,17 @@ def test_the_commands_and_a_single_result_take_math(dsgd_command, tmp_path):
     assert dsgd_command("plot", "out", "--label", r"ring=$\unknown$", "--math", "--out", "a.svg")[0] == 2
     figure = swept.result(topology="ring").plot(labels={"step": "$t$"}, math=True)
     assert figure.axes[0].xaxis.label.get_parse_math()
+
+
+@pytest.mark.parametrize("key", ["test loss", "test_loss", "test_loss_mean_model"])
+def test_a_column_is_labelled_by_any_of_its_names(key):
+    results = Results({Key(run="ours"): [{"step": t, "test_loss_mean_model": 2.0 - t} for t in (0, 1)]})
+    assert results.tabulate("test_loss", labels={key: "$L$"}, math=True).columns[-1] == "$L$"
+    assert results.plot("test_loss", labels={key: "$L$"}, math=True).axes[0].get_ylabel() == "$L$"
+
+
+def test_the_label_of_a_setting_also_stands_before_its_values():
+    results = Results({Key(width=k): [{"step": t, "loss": k + t} for t in (0, 1)] for k in (1, 2)})
+    options = {"labels": {"width": "$d$", "width = 2": "wide"}, "math": True}
+    assert [axes.get_title("left") for axes in results.plot("loss", col="width", **options).axes] == ["$d$ = 1", "wide"]
+    assert results.tabulate("loss", columns="width", **options).columns == ["loss, $d$ = 1", "loss, wide"]

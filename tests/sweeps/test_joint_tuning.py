@@ -229,6 +229,8 @@ def test_loaded_tables_show_the_tuned_values_as_the_sweep_did(scored, form, dsgd
         for table in (results.tabulate(), results.tabulate(rows="run"), results.tabulate(rows="run", show=[*GRID])):
             assert (table.columns[:4], [row[:4] for row in table.rows]) == (["run", *GRID], expected)
         assert [text.get_text() for text in results.plot().legends[0].get_texts()] == [*methods()]
+        (by_column,) = results.tabulate(columns="run").rows
+        assert (len(by_column), by_column.count("")) == (6, 0)  # one learning rate, three scores, two other settings
     assert dsgd_command("table", "out", "--rows", "run", "--label", "algorithm.beta=B")[1].split()[:3] == [
         "run",
         "lr",

@@ -15,6 +15,7 @@ from dsgd.reports.measurements import AUTO
 from dsgd.reports.paper import Panel, caveats, drawn, save
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.study.analysis.arms import listed
+from dsgd.study.analysis.outcomes import with_printed_names
 from dsgd.study.analysis.panels import Look, panels
 from dsgd.study.analysis.per_node import NODE, NODE_COLUMNS, NodeHistories, as_runs
 
@@ -59,6 +60,8 @@ def plot(
             raise bad_value("labels", labels, "new texts by the old ones, such as {'ring': 'Ring'}")
         parts = [replace(part, series=[replace(part.series[0], label=labels)]) for part in parts]
         labels = {labels: labels}
+    elif labels:
+        labels = with_printed_names(labels, results.values())
     if labels and math:
         labels = with_math(labels)
     for caveat in caveats(parts, labels or {}):

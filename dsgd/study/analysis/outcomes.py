@@ -16,7 +16,7 @@ from dsgd.targets import SECONDS, Target, check_measured, quantity_in, warn_if_o
 from dsgd.targets import column_of as column_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from dsgd.study.analysis.arms import Arms
     from dsgd.study.analysis.histories import History
@@ -130,6 +130,16 @@ def in_print(column: str) -> str:
         if column.endswith(ending):
             return in_words(column.removesuffix(ending)) + whose
     return in_words(column)
+
+
+def with_printed_names(labels: Mapping[str, str], runs: Collection[History]) -> dict[str, str]:
+    """Return the labels, with those whose key is a column, such as `test_loss`, also under its name in print."""
+    printed = {}
+    for key, label in labels.items():
+        column = column_of(runs, key)
+        if any(column in row for rows in runs for row in rows):
+            printed[in_print(column)] = label
+    return printed | dict(labels)
 
 
 def main_column(runs: Collection[History]) -> str:

@@ -45,7 +45,7 @@ from dsgd.study.analysis.keys import columns_of, current_key, released, selector
 from dsgd.study.analysis.measured import Measured as Measured
 from dsgd.study.analysis.names import taking_names
 from dsgd.study.analysis.outcomes import diverged as has_diverged
-from dsgd.study.analysis.outcomes import measured_columns, units_named
+from dsgd.study.analysis.outcomes import measured_columns, units_named, with_printed_names
 from dsgd.study.analysis.per_node import NodeHistories, node_histories
 from dsgd.study.analysis.selections import read_selection
 from dsgd.targets import column_hint, column_of, quantity_in, target_of
@@ -633,7 +633,7 @@ class Results(Mapping[Key, History]):
             width: The figure's width in inches. The default is 3.25, one column of many papers, or 6.75 with `col` or
                 several networks.
             height: The figure's height in inches. By default it follows from the width.
-            labels: Replacements for labels, such as `{"ring": "Ring"}`, or the name of a single curve.
+            labels: Replacements for labels, such as `{"ring": "Ring", "test_loss": "L"}`, or a single curve's name.
             hue: The setting, or settings, that choose the colour. `{"topology": ["ring", "star"]}` also selects and
                 orders the values.
             style: Like `hue`, for the line style.
@@ -706,7 +706,7 @@ class Results(Mapping[Key, History]):
             show: The settings to print beside the numbers. By default the learning rate, unless all runs have the
                 default one, and other settings that differ between cells.
             over: Settings to average over, in addition to the seed.
-            labels: Replacements for headers and values, such as `{"ring": "Ring"}`.
+            labels: Replacements for headers and values, such as `{"ring": "Ring", "test_loss": "L"}`.
             target: Report the median steps, bytes and seconds to one or more targets, such as 0.8 or
                 `"test_loss_mean_model <= 0.5"`. `measured` may then choose among these three costs.
             flag: Annotate cells instead of warning, as `dsgd table` does. A cell gets † if a run failed to learn or
@@ -723,7 +723,7 @@ class Results(Mapping[Key, History]):
         """
         from dsgd.study.analysis.tabulation import Layout, table
 
-        texts = labels or {}
+        texts = with_printed_names(labels, self._deriving(*measured).values()) if labels else {}
         if math:
             texts = with_math(texts)
         layout = Layout(rows, columns, percent, spread, bold, maximize, minimize, show, over, texts, target, flag)

@@ -12,7 +12,7 @@ from dsgd.diagnosis import UNJUDGED, Symptom, count_symptoms, with_unjudged
 from dsgd.errors import bad_value
 from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
-from dsgd.reports.math_labels import markup_in
+from dsgd.reports.math_labels import markup_in, relabelled
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
@@ -92,7 +92,7 @@ class Layout:
     def label(self, text: str) -> str:
         if text.endswith(AT_BEST) and text not in self.labels:
             return self.label(text.removesuffix(AT_BEST)) + AT_BEST
-        return self.labels.get(text, text)
+        return relabelled(text, self.labels)
 
 
 @dataclass(frozen=True)
@@ -134,6 +134,17 @@ class _Grid:
     def left(self) -> list[str]:
         """Return the settings with one value in each row, which stand on the left; others stand beside the numbers."""
         return [*self.rows, *(name for name in self.shown if self.arms.decide(self.rows, name))]
+
+    @property
+    def lacked_settings(self) -> list[tuple[Values, str]]:
+        """Return the pairs of a column and a tuned setting that none of its runs has, as a baseline may lack one."""
+        tuned = {name for key in self.arms.keys for name in tuned_values(key)}
+        lacked = []
+        for column, runs in self.arms.groups(self.columns).items():
+            for name in tuned:
+                if all(self.arms.settings[run].get(name) is None for run in runs):
+                    lacked.append((column, name))
+        return lacked
 
     @property
     def usual(self) -> int:
@@ -305,12 +316,14 @@ def _arranged(
     if counts_runs:
         blocks[:0] = [(layout.label("runs"), {place: _counted(grid.runs(place)) for place in grid.cells})]
     columns, by_row = arms.ordered(grid.columns), arms.groups(grid.rows)
-    heads = [_head(grid, column, name, len(blocks), layout) for column in columns for name, _ in blocks]
+    unused = {(column, layout.label(name)) for column, name in grid.lacked_settings}
+    printed_blocks = [(column, block) for column, block in product(columns, blocks) if (column, block[0]) not in unused]
+    heads = [_head(grid, column, name, len(blocks), layout) for column, (name, _) in printed_blocks]
     heads[:0] = [(*[""] * (len(heads[0]) - 1), layout.label(name)) for name in left]
     body = [
         [
             *(_setting(arms, by_row[line][0], name, layout) for name in left),
-            *(entries.get((line, column), NOTHING) for column in columns for _, entries in blocks),
+            *(entries.get((line, column), NOTHING) for column, (_, entries) in printed_blocks),
         ]
         for line in grid.lines
     ]

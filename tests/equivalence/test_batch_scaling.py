@@ -15,6 +15,7 @@ from torch import nn
 import dsgd
 from dsgd.errors import KnobError
 from dsgd.metrics import GradientNoise
+from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
 from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure
 from dsgd.study.equivalence.findings import power_of
@@ -69,6 +70,14 @@ def test_only_linear_scaling_confirms_or_contradicts_the_claim(rates, regularise
     assert re.match(f"(This|Under their protocol this) {verdict} Zhu et al.'s claim", claim)
     assert ("--rate scaled" in claim) == (verdict == "does not test")
     assert ("the learning rate alone may cause" in answer) == (rates != FIXED)
+
+
+@pytest.mark.parametrize(("exponent", "has_contrast"), [((-0.5, -0.6, -0.4), True), ((0.04, -0.03, 0.11), False)])
+def test_a_confirmation_says_if_centralized_sgds_regulariser_does_not_shrink(exponent, has_contrast):
+    power = {"power_centralized": Interval(*exponent, 5)}
+    answer = answer_of([replace(one, values=one.values | power) for one in series(SCALED, (1, 4))])
+    assert "This confirms" in answer
+    assert ("but not their contrast with centralized SGD" not in answer) == has_contrast
 
 
 def test_other_steps_than_plain_sgds_do_not_test_the_claim():

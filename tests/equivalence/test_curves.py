@@ -68,6 +68,8 @@ def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small,
     course = found.arms[8].course
     assert [*course["curve_accuracy_average_direction_sam"]] == [*range(0, 21, 2)]
     assert "a fixed sample" in found.curves.caption
+    labelled = [" ".join(axes.get_ylabel().split()) for axes in found.plot_curves().axes]
+    assert labelled == ["accuracy on a test sample (%)", "loss on a test sample"]
 
     test = run.task.data.load().test
     labels = torch.from_numpy(test.y[:50])

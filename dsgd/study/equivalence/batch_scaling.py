@@ -120,7 +120,14 @@ def _claim(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
         return [f"this {verdict} {CLAIM}, because they scale the learning rate linearly (--rate scaled)"]
     if verdict == VERDICTS[SHRINKS]:
         return [f"under their protocol this {verdict} {CLAIM}, unless larger batches have only converged further"]
+    if verdict == VERDICTS[GROWS] and any(map(_lacks_contrast, firsts)):
+        return [f"this {verdict} {CLAIM}, but not their contrast with centralized SGD"]
     return [f"this {verdict} {CLAIM}, under their protocol of linear learning-rate scaling"]
+
+
+def _lacks_contrast(arm: Arm) -> bool:
+    """Return True if centralized SGD's regulariser is measured, and is not shown to shrink."""
+    return bool(value_of(arm, CENTRALIZED_POWER).n) and _trend(arm, CENTRALIZED_POWER) != SHRINKS
 
 
 def _scales_linearly(arm: Arm, arms: Sequence[Arm]) -> bool:

@@ -37,18 +37,18 @@ def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
     if any(arm.seeds >= FEW_SEEDS for arm in arms):
         sentences.append("Bands and bars are 95 % confidence intervals over seeds.")
         sentences.append("The answer compares the models seed by seed, so it can be decided where they overlap.")
-    panels = panels_of(arms)
+    panels = panels_of(arms, sampled)
     if CUT_BAND in explanations(panels):
         sentences.append(CUT_BAND)
     return draw_for_page(panels, TITLE, " ".join(sentences), explained=[CUT_BAND])
 
 
-def save_curves(arms: Sequence[Arm], path: Path) -> None:
+def save_curves(arms: Sequence[Arm], path: Path, sampled: bool = False) -> None:
     """Save the panels for a paper, without the sentences that belong in its caption."""
-    save(drawn(panels_of(arms)), path)
+    save(drawn(panels_of(arms, sampled)), path)
 
 
-def panels_of(arms: Sequence[Arm]) -> list[Panel]:
+def panels_of(arms: Sequence[Arm], sampled: bool = False) -> list[Panel]:
     """Return a column for each arm, with the accuracy above the loss.
 
     Many arms continue in further rows. A single arm has its two panels side by side.
@@ -63,7 +63,7 @@ def panels_of(arms: Sequence[Arm]) -> list[Panel]:
             block, column = divmod(place, columns)
             panel = Panel(
                 "step",
-                f"test {name}",
+                f"{name} on a test sample" if sampled else f"test {name}",
                 series[place],
                 logarithmic,
                 units=(PLAIN, PERCENT if name == "accuracy" else PLAIN),

@@ -104,6 +104,7 @@ class Found:
     """The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`."""
     scaling: Figure | None = field(default=None, kw_only=True)
     """The figure of `plot_scaling`, as SVG; None without several batch sizes."""
+    _has_sampled_curves: bool = field(default=False, kw_only=True)
 
     def __post_init__(self, runs: Results | None) -> None:
         # The runs hold the user's model and data, which `asdict` must not copy, and pickle may be unable to.
@@ -178,6 +179,8 @@ class Found:
     def plot_curves(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
         """Plot the test accuracy and test loss during training.
 
+        On a large test set the curves use a fixed sample, so they end at other values than the table has.
+
         Args:
             out: A PDF, SVG or PNG file to write.
             ax: Matplotlib axes to draw on, or a sequence with one per panel.
@@ -185,7 +188,8 @@ class Found:
         Returns:
             The matplotlib figure, or `ax` if it was given.
         """
-        return finished_figure(drawn(panels_of([*self.arms.values()]), ax=ax), out, ax)
+        panels = panels_of([*self.arms.values()], self._has_sampled_curves)
+        return finished_figure(drawn(panels, ax=ax), out, ax)
 
     def plot_comparison(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
         """Plot each final model's test accuracy against its sharpness.
@@ -237,7 +241,7 @@ class Found:
     def save_curves(self, path: str | Path) -> None:
         """Write the curves of test accuracy and loss as a .pdf, .svg or .png file, sized for a paper."""
         check_ending(file := Path(path), ENDINGS)
-        save_curves([*self.arms.values()], file)
+        save_curves([*self.arms.values()], file, self._has_sampled_curves)
 
     def save_comparison(self, path: str | Path) -> None:
         """Write the figure of test accuracy over sharpness as a .pdf, .svg or .png file."""

@@ -404,7 +404,8 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     for (name, text), where in said.items():
         texts.setdefault(name, []).append(text if len(where) == len(plans) else f"{text} (For {'; '.join(where)}.)")
     every = [*arms.values()]
-    sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in plans.values())
+    with_curves = [plan for plan in plans.values() if plan.curves]
+    sampled = any(plan.curve_examples < len(plan.run.task.data.load().test) for plan in with_curves)
     scaling = None
     if has_batches(every):
         scaling = scaling_of(every, folder / SCALING_PDF if folder else None)
@@ -422,6 +423,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
         comparison_of(every, folder and folder / COMPARISON_PDF),
         Results(trained, recorded) if folder else None,
         scaling=scaling,
+        _has_sampled_curves=sampled,
     )
 
 

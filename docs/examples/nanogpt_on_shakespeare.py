@@ -18,4 +18,4 @@ run = run.with_settings(optimizer=adamw, learning_rate=cosine, clip_norm=1)
 if __name__ == "__main__":
     results = dsgd.sweep(run, out="runs/nanogpt")
     print(results.tabulate("test_loss"))
-    results.plot("test_loss", "running_loss", x="tokens", out="nanogpt_on_shakespeare.pdf")
+    results.plot("test_loss", "running_loss", x="tokens", width=6.75, out="nanogpt_on_shakespeare.pdf")

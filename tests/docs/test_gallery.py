@@ -35,7 +35,7 @@ def compared_numbers(entry):
 def test_every_script_is_short_and_has_its_picture():
     assert len(SCRIPTS) == REPEATED.count("\n### ") == 6
     for script in SCRIPTS:
-        assert f"/gallery/{script.stem}.svg)" in entry_of(script.name)
+        assert f"/gallery/{script.stem}.png)" in entry_of(script.name)
         assert len(script.read_text("utf-8").splitlines()) <= 25
 
 

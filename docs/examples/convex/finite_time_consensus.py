@@ -11,4 +11,5 @@ run = dsgd.Run(model="linear", starts="own", n=25, lr=0, batch_size=1, dtype="fl
 results = dsgd.sweep(run, topology=dsgd.named(**graphs), steps=30, measure_every=1, out="runs/consensus")
 for key, rows in results.items():
     print(f"{key}: {rows[5]['trace_xi'] / rows[0]['trace_xi']:.3g} of the start is left after five steps")
-results.plot("trace_xi", hue="topology", out="finite_time_consensus.pdf")
+labels = {"trace_xi": "consensus error"}
+results.plot("trace_xi", hue="topology", labels=labels, width=5, out="finite_time_consensus.pdf")

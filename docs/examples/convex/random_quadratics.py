@@ -19,4 +19,5 @@ def make(algorithm, zeta2, seed):
 runs = dsgd.grid(make, algorithm=[*RATES], zeta2=[0, 0.1, 10], seed=range(10))
 results = dsgd.sweep(runs, out="runs/random-quadratics")
 print(results.tabulate("step until suboptimality <= 5e-7", rows="algorithm", columns="zeta2", spread="std"))
-results.plot("suboptimality", hue="algorithm", col="zeta2", band="range", out="random_quadratics.pdf")
+labels = {"zeta2": "ζ²", "adapt_then_combine": "D-SGD", "gradient_tracking": "GT", "d2": "D²", "relay_sgd": "RelaySum"}
+results.plot("suboptimality", hue="algorithm", col="zeta2", band="range", labels=labels, out="random_quadratics.pdf")

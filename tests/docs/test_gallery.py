@@ -27,7 +27,7 @@ def entry_of(script):
 
 def compared_numbers(entry):
     """Return the pairs of a reference and dsgd's number in the table of an entry."""
-    pairs = re.findall(r"^\| .* \| ([-\d.]+) \| ([-\d., ]+) \|$", entry, re.M)
+    pairs = re.findall(r"^\| .* \| (-?[\d.]+) \| (-?[\d., ]+) \|$", entry, re.M)
     assert len(pairs) == entry.count("\n|") - 2 > 0
     return pairs
 

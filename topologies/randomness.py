@@ -16,8 +16,6 @@ def stream_key(seed: int, *path: Key) -> int:
 
 
 def generator(seed: int, *path: Key) -> np.random.Generator:
-    """Return a counter-based NumPy generator (Philox) whose numbers depend only on `seed` and `path`.
-
-    Each path names a separate stream of random numbers, as in `generator(seed, "mask", step)`.
-    """
+    """Return the counter-based NumPy generator (Philox) of one stream."""
+    # This function must stay as it is, with its docstring: the stored digest of a lazy data set that calls it has both.
     return np.random.Generator(np.random.Philox(key=stream_key(seed, *path)))

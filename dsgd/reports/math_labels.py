@@ -62,8 +62,10 @@ def formulas_in(labels: Mapping[str, str]) -> list[str]:
     for formula in formulas:
         try:
             MathTextParser("path").parse(formula)
-        except ValueError:
-            raise bad_value("labels", formula, "a formula in matplotlib's subset of TeX (mathtext)") from None
+        except ValueError as error:
+            reason = str(error).rpartition("Exception: ")[2].partition("  (at char")[0]
+            wanted = f"a formula in matplotlib's subset of TeX (mathtext), which says: {reason}"
+            raise bad_value("labels", formula, wanted) from None
     return formulas
 
 

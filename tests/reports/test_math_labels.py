@@ -38,7 +38,7 @@ def test_figures_draw_formulas_whole_and_leave_out_citations(options, tmp_path):
 
 @pytest.mark.parametrize(
     ("label", "wanted"),
-    [("$\beta$", "a raw string"), (r"$\unknown$", "mathtext"), (r"US$5 & $\beta$", "in pairs"), ("$9%$", "per cent")],
+    [("$\beta$", "a raw string"), (r"$\foo$", "mathtext.*foo"), (r"US$5 & $\beta$", "in pairs"), ("$9%$", "per cent")],
 )
 def test_a_formula_that_cannot_be_drawn_is_named(label, wanted):
     with pytest.raises(ValueError, match=f"^labels: got .*{wanted}"):

@@ -201,6 +201,9 @@ def no_run_with(keys: Collection[Key], settings: Mapping[str, Any]) -> str:
         values = [*dict.fromkeys(as_typed(settings[name]) for settings in offered if name in settings)]
         if not values:
             return got + _expected_setting(keys, name, [own for settings in offered for own in settings])
+        if isinstance(wanted, list) and wanted and {*map(as_typed, wanted)} <= {*values}:
+            several = {name: wanted}
+            return f"{got}; expected one value; to show several, pass {several} as hue of plot, or rows of tabulate"
         if as_typed(wanted) not in values:
             return f"{got}{did_you_mean(wanted, values)}; expected a value of {name}: {', '.join(values)}"
     return f"{got}; expected settings of one of {len(keys)} runs"

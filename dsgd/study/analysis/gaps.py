@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -26,6 +27,9 @@ def gaps_of(keys: Iterable[Key], recorded: Mapping[Key, tuple[Path, Run | None]]
         gap = next((gap for other, gap in known if other == topology), None)
         if gap is None:
             gap = float(f"{_gap(topology):.{DIGITS}g}")
+            # Another graph with this gap gets its own point on the curve. A random schedule differs only by its seed.
+            while topology.period and any(gap == taken for _, taken in known):
+                gap = math.nextafter(gap, math.inf)
             known.append((topology, gap))
         gaps[key] = gap
     return gaps

@@ -12,13 +12,14 @@ from dsgd.errors import InputError
 from dsgd.quantities import Quantity, number_in
 from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.reports.plots import Series
-from dsgd.statistics import mean_over_seeds, shown
+from dsgd.statistics import Interval, mean_over_seeds, shown
 from dsgd.study.analysis.arms import SEED, value_text
 from dsgd.study.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
 
 NEXT = ("measured.mean", "measured.values")
+SMALL = 0.01  # below it, three decimals would show one digit at most
 
 
 @dataclass(frozen=True)
@@ -165,11 +166,16 @@ class Measured:
 
     def cell(self) -> str:
         """Format the mean for a study's report: as `str` does, but with the bootstrap's interval from 20 runs on."""
-        return self._shown("study")
+        return shown(self._interval("study"), 3)
 
     def __str__(self) -> str:
-        """Format the mean with Student's 95 % interval."""
-        return self._shown("ci")
+        """Format the mean with Student's 95 % interval: with three decimals, or three digits if all are small."""
+        found = self._interval("ci")
+        numbers = [number for number in (found.estimate, found.lo, found.hi) if number is not None]
+        if not 0 < max(map(abs, numbers), default=0) < SMALL:
+            return shown(found, 3)
+        limits = "" if found.lo is None else f" [{found.lo:.3g}, {found.hi:.3g}]"
+        return f"{found.estimate:.3g}{limits}"
 
     def __repr__(self) -> str:
         return self._overview()._text(calls=NEXT)
@@ -192,9 +198,9 @@ class Measured:
             rows.append([*settings, runs, str(seeds) if count else None])
         return plain_table([*names, "runs", "mean [95 % confidence interval]"], rows)._shortened()
 
-    def _shown(self, method: str) -> str:
+    def _interval(self, method: str) -> Interval:
         found = mean_over_seeds(self.values.values(), method).interval
-        return shown(replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity)), 3)
+        return replace(found, lo=clipped(found.lo, self.quantity), hi=clipped(found.hi, self.quantity))
 
 
 def _aligned(several: Sequence[Measured]) -> dict[Key, list[float] | None]:

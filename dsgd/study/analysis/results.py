@@ -638,12 +638,12 @@ class Results(Mapping[Key, History]):
                 orders the values.
             style: Like `hue`, for the line style.
             band: The error band: "ci" for Student's 95 % confidence interval, "std" for one standard deviation, "range"
-                for minimum to maximum, or None for no band. Below five seeds, the single runs are drawn too. The
-                default, "auto", draws the confidence interval for five or more seeds, and only the single runs for
-                fewer.
+                for minimum to maximum, or None for no band. Below five seeds, the single runs are drawn too. If you
+                omit it, dsgd uses "auto": the confidence interval for five or more seeds, and only the single runs for
+                fewer. The signature shows "ci", which has that effect only as the default.
             percent: Show accuracies and other fractions as percentages. A list names the metrics to show that way.
             log: The logarithmic axes: "x", "y", "xy" or "". By default, axes whose values span a wide range.
-            over: Settings to average over, in addition to the seed.
+            over: Settings to average over, in addition to the seed. All these runs count as independent.
             col: The setting whose values get one panel each, side by side.
             row: Like `col`, for panels below each other.
             xlim: The limits of the x-axis, such as `(0, 500)`. A limit of None stays automatic.

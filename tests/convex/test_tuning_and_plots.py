@@ -120,3 +120,25 @@ def test_the_spectral_gap_is_an_axis(tmp_path, dsgd_command):
     sizes = dsgd.sweep(run, topology=["ring", "star"], n=[4, 7], out=tmp_path / "sizes")
     assert [len(line.get_xdata()) for line in sizes.plot(x="spectral_gap", hue="n").axes[0].lines] == [2, 2]
     assert dsgd_command("plot", "graphs", "--x", "spectral_gap", "--out", "gap.svg")[0] == 0
+
+
+def test_graphs_with_one_gap_have_a_point_each_on_one_curve(tmp_path):
+    graphs = ["ring", "torus", "hypercube", "random_matching"]  # on 16 nodes, the torus is a hypercube
+    results = dsgd.sweep(RUN, n=16, steps=2, topology=graphs, seed=[0, 1], out=tmp_path)
+    (curve,) = results.plot(x="spectral_gap", band=None).axes[0].lines
+    assert len(curve.get_xdata()) == 4
+    assert sum(gap == pytest.approx(0.4) for gap in curve.get_xdata()) == 2
+    with pytest.raises(ValueError, match=r"pass \{'topology': \['ring', 'torus'\]\} as hue"):
+        results.select(topology=graphs[:2])
+
+
+def test_small_errors_print_with_their_digits(tmp_path):
+    """A step multiplies the squared distance by (1 - lr)^2."""
+    results = dsgd.sweep(RUN, steps=10, lr=[0.1, 0.5], out=tmp_path)
+    assert [str(results.final(DISTANCE, lr=lr)) for lr in (0.1, 0.5)] == [f"{0.81**10:.3f}", f"{0.25**10:.3g}"]
+
+
+def test_a_tuning_tells_of_few_points_first_and_explains_a_failure(tmp_path, capsys):
+    dsgd.tune(dsgd.Run(task=RUN.task, n=3, steps=40), **RATES, out=tmp_path)
+    said = capsys.readouterr().err
+    assert said.index("the curves will have only 2 points") < said.index("A trial has failed if a run diverged")

@@ -198,7 +198,8 @@ def show(job: TuningJob, folder: Path, workers: int, as_json: bool, outcome: Sco
 
     said = [*job.warnings(choices, criterion, found, "--widen", "--confirm-on seed=A,B")]
     pooled = pooled_settings(job.others)
-    text = f"{_held_out_note(job.validation)}\n\n{output.columns(table)}\n\n{trials_note(trials, pooled)}"
+    note = trials_note(trials, pooled, choices.values())
+    text = f"{_held_out_note(job.validation)}\n\n{output.columns(table)}\n\n{note}"
     text = output.with_warnings(text, said)
     if commands := [row["command"] for row in rows if row["command"]]:
         purpose = "" if names_optimum(metric) else ", and compare them on the test set"

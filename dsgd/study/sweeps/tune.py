@@ -191,7 +191,7 @@ def tune(
     tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, searched.names[0])
     tuned._out = str(out or tuned._out)
     trials = searched.trials(grids, choices)
-    note = trials_note(trials, pooled_settings(others))
+    note = trials_note(trials, pooled_settings(others), choices.values())
     if is_released and not _pooled(others):
         say(note)
         note = ""

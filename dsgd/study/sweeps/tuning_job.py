@@ -18,6 +18,7 @@ from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
 from dsgd.quantities import DISTANCE
+from dsgd.recording.display.console import say
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
@@ -36,6 +37,7 @@ from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
 from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.task_defaults import text_file_of
+from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.fit import check as check_run
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
@@ -143,6 +145,7 @@ class TuningJob:
 
     def conduct(self, trainer: Trainer) -> Scored:
         """Train each line's values, then those that the rule asks for. Return their choices, criterion and runs."""
+        say(*few_points_lines(self.samples()))  # about the final runs; a later change would also retrain the trials
         kept = replace(trainer.kept, keeping=replace(trainer.kept.keeping, final_state_mb=0))  # no run gets longer
         train = partial(self._train, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
@@ -341,11 +344,14 @@ def pooled_settings(others: Mapping[str, Sequence[Any]]) -> str:
     return " ".join(f"{name}={','.join(map(str, values))}" for name, values in _plain_lists(others).items())
 
 
-def trials_note(trials: Mapping[Key, int], pooled: str) -> str:
-    """Say how many trials each arm has had, and over which settings a trial's score is the mean."""
+def trials_note(trials: Mapping[Key, int], pooled: str, choices: Iterable[Choice]) -> str:
+    """Say how many trials each arm has had, over which settings a score is the mean, and what a failure is."""
     counts = [f"{count} for {arm}" if arm.settings else str(count) for arm, count in with_names(trials).items()]
     mean = f" Each score is the mean over {pooled}." if pooled else ""
-    return f"Trials: {'; '.join(counts)}.{mean}"
+    note = f"Trials: {'; '.join(counts)}.{mean}"
+    if any(choice.failed for choice in choices):
+        note += "\nA trial has failed if a run diverged, or ended far worse than at a lower learning rate."
+    return note
 
 
 def _plain_lists(swept: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:

@@ -36,7 +36,7 @@ def relabelled(text: str, labels: Mapping[str, str]) -> str:
     """Return the label of a text. A text such as "lr = 0.1" that has none gets the label of its setting."""
     name, equals, value = text.partition(" = ")
     if text not in labels and labels.get(name):
-        return labels[name] + equals + value
+        return f"{labels[name]}{equals}{value}"
     return labels.get(text, text)
 
 

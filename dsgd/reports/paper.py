@@ -188,9 +188,10 @@ def drawn(
     tall = min(WIDEST, max(LOWEST * width / columns, min(FLATTEST, LOWEST * width)))
     tall = tall if rows == 1 else rows * min(tall, FLATTEST)
     curves = dict.fromkeys(one.label for panel in panels for one in panel.series if one.label)
+    has_no_lines = panels[0].named or all(len(one.x) == 1 for panel in panels for one in panel.series)
     every = [] if ax is None else given_axes(ax, len(panels))
     styles = {
-        label: (_style(scheme, label, panels[0].named) if scheme else look(place, ""))
+        label: (_style(scheme, label, has_no_lines) if scheme else look(place, ""))
         | {"label": guarded(renamed(label, labels))}
         for place, label in enumerate(curves, _colours_in(every))
     }
@@ -221,7 +222,7 @@ def drawn(
         drawing.align_ylabels()
         lines = 0
         if scheme:
-            lines = _add_legends(drawing, scheme, labels, panels[0].named)
+            lines = _add_legends(drawing, scheme, labels, has_no_lines)
         elif has_legend:
             entries = distinct_entries(drawing.axes)
             across = min(len(entries), max(1, int(width / _wide([text for _, text in entries]))))

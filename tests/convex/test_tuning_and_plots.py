@@ -128,8 +128,22 @@ def test_graphs_with_one_gap_have_a_point_each_on_one_curve(tmp_path):
     (curve,) = results.plot(x="spectral_gap", band=None).axes[0].lines
     assert len(curve.get_xdata()) == 4
     assert sum(gap == pytest.approx(0.4) for gap in curve.get_xdata()) == 2
+    points = results.plot(x="spectral_gap", hue="topology", style="seed").axes[0].lines
+    assert len({(line.get_color(), line.get_marker()) for line in points if line.get_label()[0] != "_"}) == 8
     with pytest.raises(ValueError, match=r"pass \{'topology': \['ring', 'torus'\]\} as hue"):
         results.select(topology=graphs[:2])
+
+
+def test_seeds_of_a_random_graph_and_equal_gaps_keep_the_axis_plain(tmp_path):
+    def make(n, seed):
+        graph = {"name": "random_regular", "degree": n - 1, "seed": seed}  # always the complete graph
+        return RUN.with_settings(topology={"graph": graph}, n=n, seed=seed, steps=2)
+
+    results = dsgd.sweep(dsgd.grid(make, n=[4, 6], seed=range(3)), out=tmp_path)
+    for found in (results, dsgd.load_runs(tmp_path)):
+        (axes,) = found.plot(x="spectral_gap", band=None).axes
+        assert {tuple(line.get_xdata()) for line in axes.lines} == {(1, 1)}
+        assert axes.get_xlim()[1] - axes.get_xlim()[0] > 0.01
 
 
 def test_small_errors_print_with_their_digits(tmp_path):
@@ -141,4 +155,4 @@ def test_small_errors_print_with_their_digits(tmp_path):
 def test_a_tuning_tells_of_few_points_first_and_explains_a_failure(tmp_path, capsys):
     dsgd.tune(dsgd.Run(task=RUN.task, n=3, steps=40), **RATES, out=tmp_path)
     said = capsys.readouterr().err
-    assert said.index("the curves will have only 2 points") < said.index("A trial has failed if a run diverged")
+    assert said.index("the curves will have only 2 points") < said.index("In a failed trial, a run diverged")

@@ -8,17 +8,22 @@ from pathlib import Path
 
 from dsgd.errors import InputError
 from dsgd.recording.stored.opening import partial_run
+from dsgd.study.analysis.arms import SEED
 from dsgd.study.analysis.keys import Key
 from dsgd.training.run import Run
 from topologies import Schedule, schedule_facts, spectral_gap
 
-DIGITS = 10  # so that equal graphs have equal gaps
+DIGITS = 12  # so that equal graphs have equal gaps
 
 
 def gaps_of(keys: Iterable[Key], recorded: Mapping[Key, tuple[Path, Run | None]]) -> dict[Key, float]:
-    """Return each run's gap per step, as `dsgd topology show` prints it. Raise InputError if one is unknown."""
-    gaps = {}
+    """Return each run's gap per step, as `dsgd topology show` prints it. Raise InputError if one is unknown.
+
+    Other topologies with an equal gap get the next floats, so that a curve has a point for each. Seeds share theirs.
+    """
+    gaps: dict[Key, float] = {}
     known: list[tuple[Schedule, float]] = []  # a custom schedule need not be hashable
+    of_seeds: dict[tuple[Key, float], float] = {}
     for key in keys:
         if key not in recorded:
             raise InputError("got 'spectral_gap' for runs without folders; expected those of dsgd.sweep or load_runs")
@@ -26,13 +31,18 @@ def gaps_of(keys: Iterable[Key], recorded: Mapping[Key, tuple[Path, Run | None]]
         topology = (run or partial_run(folder, ["topology"])).topology
         gap = next((gap for other, gap in known if other == topology), None)
         if gap is None:
-            gap = float(f"{_gap(topology):.{DIGITS}g}")
-            # Another graph with this gap gets its own point on the curve. A random schedule differs only by its seed.
-            while topology.period and any(gap == taken for _, taken in known):
+            gap = _rounded(_gap(topology))
+            while gap in gaps.values():
                 gap = math.nextafter(gap, math.inf)
             known.append((topology, gap))
-        gaps[key] = gap
+        seeds = [name for name, _ in key.settings if name.endswith(SEED)]  # also that of a random graph
+        gaps[key] = of_seeds.setdefault((key.without(seeds), _rounded(gap)), gap)
     return gaps
+
+
+def _rounded(gap: float) -> float:
+    """Return a gap without the last digits, in which equal gaps may differ."""
+    return round(gap, DIGITS)
 
 
 def _gap(topology: Schedule) -> float:

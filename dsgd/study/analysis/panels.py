@@ -336,6 +336,9 @@ def _far_seeds(
             if arms.settings[run].get("state") != "unfinished":
                 means.setdefault(named_value(setting, arms.settings[run].get(setting)), []).append(run)
         for point, some in means.items():
+            value = arms.settings[some[0]].get(setting)
+            if setting == SPECTRAL_GAP and isinstance(value, float):
+                point = f"{setting} = {value:.3g}"
             if seed := y.far_seed(arms, some):
                 where = ", ".join(filter(None, [*facets, name, point]))
                 found.append(FarInPanel(where, seed, PERCENT if y.percent else PLAIN))
@@ -437,7 +440,8 @@ def _over_setting(
         there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
         points[name] = [(at, [*map(y.of, some)]) for at, some in zip(numbers, there, strict=True)]
     if x == SPECTRAL_GAP:  # each curve has its own gaps, whose many digits make no ticks
-        points = {name: [(gap, found) for gap, found in own if found] for name, own in points.items()}
+        # The last bits only tell graphs with one gap apart. The axis must not zoom in on them.
+        points = {name: [(round(gap, 14), found) for gap, found in own if found] for name, own in points.items()}
         return points, (), "x" if min(numbers) > 0 else ""
     ticks: Sequence[str | float] = [*map(as_typed, values)] if named else numbers * (len(values) <= MOST_TICKS)
     return points, ticks, "x" * (not named and bool(numbers) and 0 < 10 * min(numbers) <= max(numbers))

@@ -77,7 +77,7 @@ def test_a_confirmation_says_if_centralized_sgds_regulariser_does_not_shrink(exp
     power = {"power_centralized": Interval(*exponent, 5)}
     answer = answer_of([replace(one, values=one.values | power) for one in series(SCALED, (1, 4))])
     assert "This confirms" in answer
-    assert ("but linear scaling also fixes centralized SGD's factor lr/B" not in answer) == has_contrast
+    assert ("but centralized SGD's is not shown to decrease either" not in answer) == has_contrast
 
 
 def test_other_steps_than_plain_sgds_do_not_test_the_claim():

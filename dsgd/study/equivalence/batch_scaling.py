@@ -121,7 +121,7 @@ def _claim(firsts: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     if verdict == VERDICTS[SHRINKS]:
         return [f"under their protocol this {verdict} {CLAIM}, unless larger batches have only converged further"]
     if verdict == VERDICTS[GROWS] and any(map(_lacks_contrast, firsts)):
-        return [f"this {verdict} {CLAIM}, but linear scaling also fixes centralized SGD's factor lr/B"]
+        return [f"this {verdict} {CLAIM}, but centralized SGD's is not shown to decrease either"]
     return [f"this {verdict} {CLAIM}, under their protocol of linear learning-rate scaling"]
 
 

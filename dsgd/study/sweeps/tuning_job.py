@@ -145,7 +145,8 @@ class TuningJob:
 
     def conduct(self, trainer: Trainer) -> Scored:
         """Train each line's values, then those that the rule asks for. Return their choices, criterion and runs."""
-        say(*few_points_lines(self.samples()))  # about the final runs; a later change would also retrain the trials
+        # This note is about the final runs, but to follow it later would also retrain the trials.
+        say(*few_points_lines(run for run in self.samples() if isinstance(run, Run)))
         kept = replace(trainer.kept, keeping=replace(trainer.kept.keeping, final_state_mb=0))  # no run gets longer
         train = partial(self._train, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
@@ -350,7 +351,7 @@ def trials_note(trials: Mapping[Key, int], pooled: str, choices: Iterable[Choice
     mean = f" Each score is the mean over {pooled}." if pooled else ""
     note = f"Trials: {'; '.join(counts)}.{mean}"
     if any(choice.failed for choice in choices):
-        note += "\nA trial has failed if a run diverged, or ended far worse than at a lower learning rate."
+        note += "\nIn a failed trial, a run diverged or lost most of the progress that a lower learning rate made."
     return note
 
 

@@ -51,6 +51,12 @@ def test_a_searched_setting_without_an_effect_needs_no_more_values(tmp_path, rec
     assert any("gossip.times: the value" in str(warning.message) for warning in recwarn) == warns
 
 
+@pytest.mark.filterwarnings("ignore:lr", "error:optimizer.momentum")
+def test_a_best_value_of_0_needs_no_more_values(tmp_path):
+    grid = {"lr": [0.5, 0.9], "optimizer.momentum": [0, 0.9]}
+    assert dsgd.tune(RUN, steps=5, search=[*grid], **grid, widen=0, out=tmp_path).best()["optimizer.momentum"] == 0
+
+
 def test_the_label_of_the_error_fits_into_the_figure(tmp_path):
     results = dsgd.sweep(RUN, algorithm=["dsgd", "extra"], steps=2, out=tmp_path)
     figure = results.plot(DISTANCE, "suboptimality", hue="algorithm", width=6.75)

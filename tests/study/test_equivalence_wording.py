@@ -19,4 +19,4 @@ def test_a_tiny_ratio_has_no_sign_and_a_huge_one_an_exponent():
 def test_a_lead_that_other_learning_rates_leave_unclear_is_one_at_the_same_rate():
     better = better_arm()
     assert _test_result(better) == "better"
-    assert _test_result(replace(better, generalisation="unclear")) == "better at the same lr, not shown at others"
+    assert _test_result(replace(better, generalisation="unclear")) == "better at the same lr"

@@ -295,7 +295,7 @@ def _share_name(arm: Arm) -> str:
 
 def _test_result(arm: Arm) -> str:
     if same_rate_outcome(arm) != arm.generalisation:
-        return "better at the same lr, not shown at others"
+        return "better at the same lr"
     return arm.generalisation
 
 

@@ -98,8 +98,9 @@ class Search:
             for name, value in self.fixed_in(best).items():
                 tried = [self.fixed_in(line)[name] for line in lines[arm]]
                 others = [choices[line] for line in lines[arm] if self.fixed_in(line)[name] != value]
-                if value in (min(tried), max(tried)) and not _is_tied(choices[best], others):
-                    yield f"{name}: the value {value:g} is at an end of those tried{named}; add values if it has more"
+                is_at_open_end = value != 0 and value in (min(tried), max(tried))  # as for a grid that dsgd widens
+                if is_at_open_end and not _is_tied(choices[best], others):
+                    yield f"{name}: the value {value:g} is at an end of those tried{named}; try values beyond it"
 
 
 def _is_tied(best: Choice, others: Iterable[Choice]) -> bool:

@@ -33,7 +33,9 @@ def test_it_is_kept_with_what_it_prints_and_is_small():
     assert figures(notebook) >= 3
     code = [line for cell in notebook.cells if cell.cell_type == "code" for line in cell.source.splitlines()]
     assert len([*filter(None, code)]) <= 30
-    assert {one.output_type for cell in notebook.cells for one in cell.get("outputs", [])} == {"execute_result"}
+    outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
+    (note,) = (one for one in outputs if one.output_type != "execute_result")  # no warning or error
+    assert note.text.startswith("Trials: ")
     assert [cell.execution_count for cell in notebook.cells if cell.cell_type == "code"] == [
         *range(1, len(printed(notebook)) + 1)
     ]

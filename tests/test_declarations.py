@@ -27,9 +27,7 @@ ROOT = Path(dsgd.__file__).parents[1]
 FOREIGN = {  # attributes of objects that are no parts, with the name of a trait
     ("dsgd/storage/files.py", "size"),  # of an error
     ("dsgd/study/analysis/names.py", "name"),  # of any swept object, such as a networkx graph
-    ("dsgd/introspection/digests_0_2.py", "__file__"),  # these three: of any imported module
-    ("dsgd/training/provenance/fingerprint.py", "__file__"),
-    ("dsgd/training/provenance/own_modules.py", "__file__"),
+    ("dsgd/training/provenance/own_modules.py", "__file__"),  # of any imported module
 }
 
 

@@ -7,11 +7,7 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd._moved import MERGED, MOVED, MOVED_NAMES, SINCE_0_3, digest_name
-from dsgd.data.lazy.digest import Contents
-from dsgd.introspection.digests_0_2 import former_digests, note_former
-from dsgd.introspection.object_contents import name_of
-from dsgd.training.provenance.fingerprint import _spelled
+from dsgd._moved import MERGED, MOVED, MOVED_NAMES
 from topologies._imports import MOVED as MOVED_FORMATS
 
 
@@ -49,29 +45,3 @@ def test_twin_name_takes_the_keyword_of_each_release():
     assert twin_name(plain) == twin_name(gradient=plain) == twin_name(twin=plain) == "centralized"
     with pytest.raises(TypeError):
         twin_name()
-
-
-def test_the_digest_of_lazy_data_has_the_old_name_of_a_module():
-    assert [*Contents().of(import_module("dsgd.data.digits"))] == [b"dsgd.data.digits"]
-    assert b"dsgd.data.builtin" not in b"".join(Contents().of(dsgd.data.Digits()))
-
-
-def test_moved_classes_and_functions_keep_the_digest_of_0_2():
-    note_former(
-        "moved", [dsgd.training.Sgd, dsgd.training.Cosine, dsgd.Result, import_module("topologies").graph_from_file]
-    )
-    assert former_digests("moved") == {"33ca333f43fbe2944ba09ea9e5a2ce99f9cf075565bacb1dff9967784e45606a"}
-
-
-@pytest.mark.parametrize("old", MERGED)
-def test_a_merged_module_keeps_its_names_in_digests_and_renames_no_others(old):
-    home, names = MERGED[old]
-    in_0_3 = {new: former for former, new in SINCE_0_3.items()}
-    for name in names.split():
-        module = getattr(import_module(home), name).__module__
-        assert digest_name(f"{module}.{name}") == f"{in_0_3.get(old, old)}.{name}"
-    assert digest_name(f"{home}.other") == f"{in_0_3.get(home, home)}.other"
-
-
-def test_a_repr_in_a_digest_has_the_old_name_of_a_module():
-    assert name_of(dsgd.data.Digits | None) == _spelled(dsgd.data.Digits | None) == "dsgd.data.digits.Digits | None"

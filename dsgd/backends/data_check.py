@@ -9,10 +9,10 @@ from __future__ import annotations
 import hashlib
 import math
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -20,7 +20,7 @@ import numpy as np
 from dsgd.data.changes import files_of
 from dsgd.data.conversion.labels import Array
 from dsgd.data.files.arrays import FileRows
-from dsgd.data.lazy.digest import Contents
+from dsgd.data.lazy.digest import read_data
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source
 from dsgd.ensemble.rng import generator
@@ -142,17 +142,17 @@ def _unread_splits(run: Run) -> list[Source | FileRows]:
 def _sample(split: Source | FileRows) -> SplitSample:
     if isinstance(split, FileRows):
         return SplitSample(*_hash_lists([[str(split.file.path)]]), np.empty(0), np.empty(0))
-    reader, listing = split.reader, _FileLists()
-    for part in reader.parts:
-        for _ in listing.of((part.dataset, part.collate)):
-            pass
+    reader = split.reader
+    lists = [
+        paths for paths in read_data(reader, entries=False).files if len(paths) > 1 or not paths[0].endswith(TEXTS)
+    ]
     count = min(EXAMPLES, max(FEWEST_EXAMPLES, EXAMPLE_BYTES // (4 * max(1, math.prod(split.one)))))
     drawn = generator(0, "verified").permutation(int(reader.starts[-1]))[:count]
     rows = np.union1d(drawn, reader.starts[:-1])  # with each replica's first example
-    single = {paths[0]: version(Path(paths[0])) for paths in listing.lists if len(paths) == 1}
+    single = {paths[0]: version(Path(paths[0])) for paths in lists if len(paths) == 1}
     rows, sketches = _repeatable_examples(reader, rows)
     written = [[path] for path, before in single.items() if version(Path(path)) != before]  # a log or a cache
-    return SplitSample(*_hash_lists([paths for paths in listing.lists if paths not in written]), rows, sketches)
+    return SplitSample(*_hash_lists([paths for paths in lists if paths not in written]), rows, sketches)
 
 
 def _repeatable_examples(reader: Reader, rows: Array) -> tuple[Array, Array]:
@@ -162,26 +162,6 @@ def _repeatable_examples(reader: Reader, rows: Array) -> tuple[Array, Array]:
         if _alike(_sketches(reader, rows), sketches).all():
             return rows, sketches
     return rows[:0], np.empty(0)
-
-
-class _FileLists(Contents):
-    """The walk through a data set that collects its lists of files, and reads none."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.lists: list[Sequence[str]] = []
-
-    def of_files(self, paths: Sequence[str]) -> Iterator[bytes]:
-        if len(paths) > 1 or not paths[0].endswith(TEXTS):
-            self.lists.append(paths)
-        return iter(())
-
-    def _row(self, items: Sequence[Any], depth: int, folders: Sequence[str]) -> Iterator[bytes]:
-        yield from super()._row(items, depth, folders)
-        # The walk takes an attribute's name and its text for a list, and so misses a single file.
-        is_attribute = len(items) == 2 and isinstance(items[0], str) and not os.path.isfile(items[0])
-        if is_attribute and isinstance(items[1], str | PurePath) and "." in str(items[1]):
-            yield from super()._row(items[1:], depth, folders)
 
 
 def _hash_lists(lists: Sequence[Sequence[str]]) -> tuple[list[list[tuple[str, str]]], int]:

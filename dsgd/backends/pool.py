@@ -30,6 +30,7 @@ from dsgd.errors import OtherModel
 from dsgd.platforms import blocking_interrupts, leave_signals_to_parent, on_windows
 from dsgd.storage.host import environment
 from dsgd.training.provenance import plugins
+from dsgd.training.provenance.call_start import RunningCode
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
@@ -69,7 +70,7 @@ def train_in_pool(
     cores = max(1, usable_cores() // max(1, min(count, len(groups))))
     # On a CPU the number of threads decides the rounding, so workers divide each step as this process would.
     threads = cores if gpus else torch.get_num_threads()
-    setup = pickled((plugins.carried(), TorchFlags.current(), backend, device, threads, cores))
+    setup = pickled(((RunningCode(), plugins.carried()), TorchFlags.current(), backend, device, threads, cores))
     pool = _Pool(groups, stopping, setup, gpus, count)
     try:
         while pool.has_work():

@@ -36,6 +36,7 @@ from dsgd.models.model import ModelTraits
 from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
 from dsgd.training.engine.observers import asks_to_stop, stop_hooks
 from dsgd.training.engine.simulation import World
+from dsgd.training.provenance.call_start import RunningCode
 from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
 from dsgd.training.validation.module_check import check_of
@@ -585,9 +586,10 @@ class Attempt:
             raise NcclFailed(str(lost)) from None
 
     def _introduce(self) -> None:
-        """Send the plug-ins to all workers before any object that uses their classes."""
-        if plugins := carried():
-            self._asked_patiently("running your files", "know", plugins)
+        """Send the user's files to all workers before any object that uses their classes."""
+        imported = () if self.terms.remote else (RunningCode(),)  # other machines have got a copy of the project
+        if files := (*imported, *carried()):
+            self._asked_patiently("running your files", "know", files)
 
     def _check_data(self) -> None:
         """Raise BackendError if a worker reads other data or files than this process under the same names."""

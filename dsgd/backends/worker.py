@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from torch._C._distributed_c10d import Store
 
     from dsgd.gossip import Transport
-    from dsgd.training.provenance.plugins import Plugin
 
 Carrier = Literal["gloo", "nccl"]
 
@@ -204,8 +203,8 @@ class Rank:
     def ping(self) -> None:
         """Show that this worker is alive."""
 
-    def know(self, plugins: Sequence[Plugin]) -> None:
-        """Accept the plug-ins. Unpickling them has already run the files and defined their classes."""
+    def know(self, files: Sequence[object]) -> None:
+        """Accept the user's files. Unpickling them has already run the plug-ins and defined their classes."""
 
     def check_data(self, run: Run, expected: ExpectedData, flags: TorchFlags) -> None:
         """Raise an error unless the run reads the driver's data and files on this machine."""

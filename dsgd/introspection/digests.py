@@ -19,7 +19,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field, fields, is_dataclass
 from itertools import product
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import (
     CodeType,
     FunctionType,
@@ -30,43 +30,39 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._moved import digest_name
 from dsgd.declarations import LATER_FIELD
 from dsgd.introspection import own_code
 from dsgd.introspection.debugging import hook_logs
-from dsgd.introspection.digests_0_2 import former_digests, note_former
 from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
-from dsgd.introspection.torch_contents import entries_of, graph_of, inside_module, inside_tensor
+from dsgd.introspection.running_code import source_of, source_of_module
+from dsgd.introspection.torch_contents import Named, entries_of, graph_of, inside_module, inside_tensor
 
 NUMBERS = (bool, int, float, complex, type(None))
 PLAIN = (*NUMBERS, str, bytes)
 HASHED, UNREADABLE = "#", "unreadable "  # begin the text of a part
 MOST_NAMED = 32  # items of a container with a name each; a longer one is a single part
-# Hugging Face keeps Python's salted hash of a configuration, and the versions that made it.
-INCIDENTAL = ("_original_object_hash", "transformers_version", "peft_version")
+# Hugging Face keeps Python's salted hash of a configuration, and the versions that made it. A wrapper, such as
+# `staticmethod`, copies the docstring and the module of its function.
+INCIDENTAL = ("_original_object_hash", "transformers_version", "peft_version", "__doc__", "__module__")
+# Folders record it. Raise it when the same value gets other parts, so that their digests count as unknown.
+SCHEME = 1
 
 
 def digest(value: Any) -> str:
     """Return the SHA-256 of a function or module that a run is made with. It is neither changed nor called."""
-    reading = read(value)
-    sha256 = reading.sha256
-    note_former(sha256, value)
-    if any(reading.hook_logs.values()):  # folders up to 0.5.0 count their contents
-        whole = Reading(logs=True)
-        whole.add("", value)
-        former_digests(sha256).add(whole.sha256)
-    return sha256
+    return read(value).sha256
 
 
-def read(value: Any, *, logs: bool = True) -> Reading:
+def read(value: Any, *, logs: bool = True, entries: bool = True) -> Reading:
     """Take a value apart.
 
     Args:
         value: A function, a module or any other value.
         logs: Include the counters, logs and caches that its functions write to. Without them a value has the same parts
             before and after a run.
+        entries: Include the entries of tensors and arrays, which take most of the time.
     """
-    reading = Reading(logs)
+    reading = Reading(logs, entries)
     with suppress(Exception):  # the reading names the object that is unreadable
         reading.hook_logs = hook_logs(value)
     reading.add("", value)
@@ -79,19 +75,22 @@ class Reading:
 
     Args:
         logs: See `read`.
+        entries: See `read`.
         found: Each part's name and text. Texts are stored and shown, so a user's strings appear only as hashes.
         seen: The objects that were read, each with its name, by `id`. Holding them keeps their ids from being reused.
-        beyond_files: True if the user's files alone do not say what its functions compute: one of them reads a
-            variable, or has no file.
+        functions: The user's functions, each with the name of its code's part.
+        modules: The user's Python modules that it uses, each with the names that an import in a function may take.
         hook_logs: The containers in which hooks collect tensors, by `id`. They count as empty.
         variables: The variables of its functions: each one's part, the function's code, and the name in that code.
         aliases: The name of each further reference to an object, with the name of that object's parts.
     """
 
     logs: bool
+    entries: bool = True
     found: list[tuple[str, str]] = field(default_factory=list)
     seen: MutableMapping[int, tuple[str, Any]] = field(default_factory=dict)
-    beyond_files: bool = False
+    functions: list[tuple[str, FunctionType]] = field(default_factory=list)
+    modules: dict[str, set[str]] = field(default_factory=dict)
     hook_logs: dict[int, Any] = field(default_factory=dict)
     variables: list[tuple[str, CodeType, str]] = field(default_factory=list)
     aliases: list[tuple[str, str]] = field(default_factory=list)
@@ -134,7 +133,7 @@ class Reading:
         elif _is_plain(value):
             self.found.append((name, _spelled(value)))
         elif issubclass(type(value), PurePath):
-            self.found.append((name, _hashed(f"the path {value}")))
+            self.found.append((name, hashed(f"the path {value}")))
         elif id(value) in self.seen:
             self.found.append((name, f"the same as {self.seen[id(value)][0] or 'the whole'}"))
             self.aliases.append((name, self.seen[id(value)][0]))
@@ -170,7 +169,7 @@ class Reading:
             if torch.nn.parameter.is_lazy(value):
                 self.add(_dotted(name, "requires_grad"), value.requires_grad)
             else:
-                self.found.append((name, HASHED + entries_of(value)[:32]))
+                self.found.append((name, self._text_of_entries(value)))
                 self._add_all(name, inside_tensor(value))
         elif torch and kind is getattr(torch.jit, "ScriptFunction", None):
             self.add(name, graph_of(value))
@@ -178,16 +177,26 @@ class Reading:
             self.add(name, kind)
             self._add_all(name, inside_module(value))
         elif kind in (np.ndarray, np.memmap) and not value.dtype.hasobject:
-            entries = hashlib.sha256(np.ascontiguousarray(value).reshape(-1).view(np.uint8).data).hexdigest()
-            self.found.append((name, _hashed(f"{value.dtype} {value.shape} {entries}")))
+            self.found.append((name, self._text_of_entries(value)))
         elif kind in (tuple, list):
             self.found.append((name, f"a {kind.__name__} of {len(value)}"))
             self._add_items(name, [*enumerate(value)])
         else:
             self.add(name, kind)
             self._add_items(name, items_of(value, self._rank))
-            unused = _unused_later_fields(value)
-            self._add_all(name, (item for item in attributes_of(value, self.logs) if item[0] not in unused))
+            self._add_all(name, self._attributes(value))
+
+    def _text_of_entries(self, value: Any) -> str:
+        if not self.entries:
+            return "entries"
+        if not isinstance(value, np.ndarray):
+            return HASHED + entries_of(value)[:32]
+        entries = hashlib.sha256(np.ascontiguousarray(value).reshape(-1).view(np.uint8).data).hexdigest()
+        return hashed(f"{value.dtype} {value.shape} {entries}")
+
+    def _attributes(self, value: Any) -> Named:
+        unused = _unused_later_fields(value)
+        return (item for item in attributes_of(value, self.logs) if item[0] not in unused)
 
     def _add_all(self, name: str, inside: Iterable[tuple[str, Any]]) -> None:
         for attribute, value in inside:
@@ -196,7 +205,7 @@ class Reading:
 
     def _rank(self, member: Any) -> str:
         """Order the members of a set by their content: Python's order depends on addresses and on a salt."""
-        aside = Reading(self.logs, seen=ChainMap({}, self.seen))
+        aside = Reading(self.logs, self.entries, seen=ChainMap({}, self.seen))
         aside.add("", member)
         return aside.sha256
 
@@ -223,17 +232,13 @@ class Reading:
         outside = dict(enclosed_by(function))
         given = own_code.defaults_of(function) | vars(function)
         if own_code.is_installed(home):
-            self.found.append((own, f"{home}.{code.co_qualname}"))
+            self.found.append((own, own_code.short_names(f"{home}.{code.co_qualname}")))
         else:
-            self._add_code(own, code)
+            self._add_code(own, function)
             there = function.__globals__
-            for file in own_code.files_imported(code, there.get("__package__")):
-                self.found.append((f"{own}.{file.name}", _hashed(repr(file.read_bytes()))))
             outside |= {one: there[one] for one in own_code.globals_read(code) if one in there}
             for log in () if self.logs else own_code.names_written(code):
                 outside.pop(log, None)
-            variables = [one for one in outside.values() if not isinstance(one, type | ModuleType | FunctionType)]
-            self.beyond_files |= bool(variables) or "<locals>" in code.co_qualname or "__file__" not in there
         attributes = own_code.attributes_read(code)
         for variable, value in (*given.items(), *outside.items()):
             self.variables.append((f"{own}.{variable}", code, variable))
@@ -245,20 +250,27 @@ class Reading:
     def _add_module(self, name: str, module: ModuleType, used: Collection[str] | None = None) -> None:
         """Add the attributes `used` of a Python module of the user's, or all public ones."""
         if own_code.is_installed(module.__name__):
-            self.found.append((name, f"the module {digest_name(module.__name__)}"))
+            self.found.append((name, own_code.short_names(f"the module {module.__name__}")))
             return
+        self.modules.setdefault(module.__name__, set())
         for attribute, value in sorted(vars(module).items()):
             if attribute.startswith("_") if used is None else attribute not in used:
                 continue
-            self.beyond_files |= not isinstance(value, type | ModuleType | FunctionType)
             if isinstance(value, ModuleType) and used is not None:
                 self._add_module(f"{name}.{attribute}", value, {*used} - {attribute})
             else:
                 self.add(f"{name}.{attribute}", value)
 
-    def _add_code(self, name: str, code: CodeType) -> None:
-        source = own_code.source_of(code)
-        self.found.append((name, _hashed(source or own_code.bytecode_of(code))))
+    def _add_code(self, name: str, function: FunctionType) -> None:
+        """Add the code of a user's function, and of the files that it imports in its body."""
+        code = function.__code__
+        self.functions.append((name, function))
+        self.found.append((name, hashed(source_of(function) or own_code.bytecode_of(code))))
+        for module, file in own_code.files_imported(code, function.__globals__.get("__package__")).items():
+            self.modules.setdefault(module, set()).update(code.co_names)
+            self.found.append(
+                (f"{name}.{Path(file).name}", hashed(own_code.code_digest(source_of_module(module, file))))
+            )
 
     def _add_class(self, name: str, kind: type) -> None:
         """Add a class of the user's, or one that a library made for this model, as parametrizations do."""
@@ -266,8 +278,11 @@ class Reading:
         for place, base in enumerate(kind.__bases__):
             self.add(f"{kind.__name__}.__bases__[{place}]", base)
         for attribute, value in sorted(vars(kind).items()):
-            if not is_bookkeeping(kind, attribute, value):
+            if self._is_counted(kind, attribute, value):
                 self.add(f"{kind.__name__}.{attribute}", value)
+
+    def _is_counted(self, kind: type, attribute: str, value: Any) -> bool:
+        return not is_bookkeeping(kind, attribute, value)
 
 
 def _unused_later_fields(value: Any) -> set[str]:
@@ -291,15 +306,16 @@ def _spelled(plain: Any) -> str:
     if type(plain) is bytes:
         return HASHED + hashlib.sha256(plain).hexdigest()[:32]
     text = ADDRESS.sub("", repr(plain))
-    return text if len(text) <= 40 and not {"'", '"'} & {*text} else _hashed(text)
+    return text if len(text) <= 40 and not {"'", '"'} & {*text} else hashed(text)
 
 
-def _hashed(text: str) -> str:
+def hashed(text: str) -> str:
+    """Return the text of a part that shows nothing of its value."""
     return HASHED + hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]
 
 
 def _joined(texts: list[str]) -> str:
-    return next((text for text in texts if text.startswith(UNREADABLE)), None) or _hashed(ascii(texts))
+    return next((text for text in texts if text.startswith(UNREADABLE)), None) or hashed(ascii(texts))
 
 
 def _dotted(name: str, attribute: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection
 from inspect import isroutine
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from dsgd.introspection import own_code
@@ -50,7 +50,7 @@ class _Search(Reading):
         elif not self.draws:
             super()._add_object(name, value)
 
-    def _add_code(self, name: str, code: CodeType) -> None:
+    def _add_code(self, name: str, function: FunctionType) -> None:
         """Parse no source: only the names that the code reads matter."""
 
     def _add_module(self, name: str, module: ModuleType, used: Collection[str] | None = None) -> None:

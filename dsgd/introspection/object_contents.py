@@ -26,7 +26,6 @@ from typing import Any
 
 import numpy as np
 
-from dsgd._moved import digest_name
 from dsgd.introspection import own_code
 from dsgd.introspection.torch_contents import Named
 
@@ -61,14 +60,13 @@ def name_of(value: Any) -> str | None:
     if kind is FunctionType or issubclass(kind, type):
         bases = value.__mro__[:-1] if issubclass(kind, type) else ()
         native = any(map(_is_native, bases if own_code.is_installed(value.__module__) else bases[:1]))
-        return (
-            digest_name(f"{value.__module__}.{value.__qualname__}") if native or own_code.is_importable(value) else None
-        )
+        is_named = native or own_code.is_importable(value)
+        return own_code.short_names(f"{value.__module__}.{value.__qualname__}") if is_named else None
     if kind is BuiltinFunctionType and not _is_bound(value):
         return f"{value.__module__}.{value.__name__}"
     of_torch = (torch.dtype, torch.device, torch.layout, torch.finfo, torch.iinfo) if torch else ()
     if kind.__module__ in ("typing", "torch._ops") or kind in (UnionType, *of_torch):
-        return digest_name(ADDRESS.sub("", str(value)))
+        return own_code.short_names(ADDRESS.sub("", str(value)))
     if issubclass(kind, np.generic) and not issubclass(kind, np.void | np.character):
         return f"{kind.__name__}({value.item()!r})"
     # A run seeds the global generators, which `from random import random` brings along.

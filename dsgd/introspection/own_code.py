@@ -9,7 +9,6 @@ import inspect
 import re
 import sys
 import sysconfig
-import textwrap
 from collections.abc import Iterator
 from functools import cache, lru_cache
 from importlib.machinery import PathFinder
@@ -21,6 +20,8 @@ from typing import Any, Literal
 DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 INSTALLED = ("site-packages", "dist-packages")
 OURS = ("dsgd", "numpy", "topologies", "torch")  # also if they run from their sources
+# A module of dsgd: alone, or before the name of a class or function
+OUR_MODULES = re.compile(r"(?<=the module )(dsgd|topologies)\b.*|(?<![\w.])(dsgd|topologies)(\.[a-z_]\w*)*(?=\.\w)")
 FILLING = ("add", "append", "appendleft", "extend", "insert", "setdefault", "update")  # methods of containers
 
 # The instructions that follow a container in `.append(...)`, `[key] = ...` and `.setdefault(key, []).append(...)`
@@ -68,21 +69,17 @@ def is_importable(value: Any) -> bool:
     return found is value
 
 
-def source_of(code: CodeType) -> str | None:
-    """Return a function's source without comments, docstring and layout; None if it has none of its own.
+def short_names(text: str) -> str:
+    """Drop the modules from dsgd's dotted names in a text, so that no digest changes when a file of dsgd moves."""
+    return OUR_MODULES.sub("dsgd", text)
 
-    Unlike bytecode, it is the same under another version of Python.
-    """
-    if code.co_name == "<lambda>":  # its source is the whole statement around it
-        return None
-    try:
-        (function,) = ast.parse(textwrap.dedent(inspect.getsource(code))).body
-    except (OSError, TypeError, SyntaxError, ValueError):
-        return None
-    if not isinstance(function, ast.FunctionDef) or function.name != code.co_name:  # the file has been edited
-        return None
-    function.body = function.body[ast.get_docstring(function) is not None :]
-    return ast.unparse(function)
+
+def without_docstrings(tree: ast.AST) -> ast.AST:
+    """Remove all docstrings from a syntax tree, and return it."""
+    for node in ast.walk(tree):
+        if isinstance(node, DOCUMENTED) and ast.get_docstring(node) is not None:
+            del node.body[0]
+    return tree
 
 
 @lru_cache(maxsize=256)  # a sweep asks for each of its runs
@@ -92,9 +89,7 @@ def code_digest(source: bytes) -> str:
         tree = ast.parse(source)
         # Code that reads docstrings, as docopt does, depends on them.
         if not re.search(r"__doc__|getdoc", ast.unparse(tree)):
-            for node in ast.walk(tree):
-                if isinstance(node, DOCUMENTED) and ast.get_docstring(node) is not None:
-                    del node.body[0]
+            without_docstrings(tree)
         source = ast.unparse(tree).encode()
     except (SyntaxError, ValueError, RecursionError, MemoryError):
         pass
@@ -102,7 +97,7 @@ def code_digest(source: bytes) -> str:
 
 
 def bytecode_of(code: CodeType) -> str:
-    """Return a function's instructions, names and constants, without its file and lines."""
+    """Return a function's instructions, names and constants, without its file, lines and docstring."""
 
     def spelled(constant: Any) -> str:
         if isinstance(constant, CodeType):
@@ -111,7 +106,11 @@ def bytecode_of(code: CodeType) -> str:
 
     arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
     names = (code.co_names, code.co_freevars, arguments)
-    return repr((code.co_code, code.co_exceptiontable, names, [*map(spelled, code.co_consts)]))
+    constants = [*code.co_consts]
+    is_first_used = any(step.opcode in dis.hasconst and step.arg == 0 for step in dis.get_instructions(code))
+    if constants and isinstance(constants[0], str) and not is_first_used:
+        constants[0] = None
+    return repr((code.co_code, code.co_exceptiontable, names, [*map(spelled, constants)]))
 
 
 def globals_read(code: CodeType) -> list[str]:
@@ -125,8 +124,8 @@ def finds_names_late(code: CodeType, loaders: set[str]) -> bool:
     return bool(imports) or not {"eval", "exec", "globals", "__import__"}.isdisjoint(globals_read(code))
 
 
-def files_imported(code: CodeType, package: str | None) -> list[Path]:
-    """List the user's files that a function imports in its body, whether it has run yet or not."""
+def files_imported(code: CodeType, package: str | None) -> dict[str, str]:
+    """Return the user's files that a function imports in its body, by module, whether it has run yet or not."""
     steps, names = _instructions(code), list[str]()
     for place, (operation, name) in enumerate(steps):
         if operation == "IMPORT_NAME":
@@ -134,8 +133,8 @@ def files_imported(code: CodeType, package: str | None) -> list[Path]:
             if package or not level:
                 module = resolve_name("." * level + name, package)
                 names += [module, *(f"{module}.{member}" for member in members or ())]
-    found = (_found(name) for name in names if name.partition(".")[0] not in OURS)
-    return sorted({Path(file) for file in found if file and not is_installed_file(file)})
+    found = {name: _found(name) for name in sorted(names) if name.partition(".")[0] not in OURS}
+    return {name: file for name, file in found.items() if file and not is_installed_file(file)}
 
 
 def _found(module: str) -> str | None:

@@ -7,8 +7,7 @@ no digest sees, such as a file that the module reads. `fits_outputs` says that t
 the module's outputs, which end in the `activation`. `outline` is what `dsgd.load` compares a module with.
 `sampling` is the rule by which subsets are chosen, and `validation` is the hash of a user's validation split.
 `node_names` and `clients` name each node and its data, and `assignment` is the digest of how they were matched.
-`corrections` lists the corrections since 0.6.0 that the run was trained with.
-A run of dsgd's own parts on shuffled built-in data, without node names, has no such file.
+`corrections` lists the corrections that the run was trained with, and `scheme` is the version of the digests.
 """
 
 from __future__ import annotations
@@ -16,14 +15,15 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, is_dataclass
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any
 
 from dsgd.data.changes import files_of
 from dsgd.data.derived.validation import Validated, ValidatedOn
 from dsgd.data.groups import column_digest, column_of
 from dsgd.data.representatives import Order, order_of
-from dsgd.introspection.digests import HASHED, read
+from dsgd.introspection.digests import HASHED, SCHEME, read
+from dsgd.introspection.own_code import short_names
 from dsgd.metrics.perplexity import Perplexity
 from dsgd.models.model import is_users
 from dsgd.storage.files import json_in
@@ -31,8 +31,8 @@ from dsgd.storage.identity_file import names_in
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import IDENTITY
 from dsgd.training.node_names import data_orders, is_by_position, matched_clients, node_names
-from dsgd.training.provenance.corrections import data_corrections, recorded_corrections
-from dsgd.training.provenance.fingerprint import digest_of, own_files, without_network
+from dsgd.training.provenance.corrections import recorded_corrections
+from dsgd.training.provenance.fingerprint import digest_of, own_modules, without_network
 from dsgd.training.provenance.own_parts import named_algorithm, own_parts
 from dsgd.training.recipe.losses import OfTask
 from dsgd.training.recipe.pretraining import Pretrained
@@ -42,15 +42,13 @@ from topologies.arguments import about
 from topologies.node_names import names_of
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from dsgd.training.run import Run
 
 Parts = dict[str, dict[str, str]]  # by the place in the configuration, then by name
 Numbers = Sequence[float | None]  # JSON has None for what is not finite
 
-DATA, OTHER_DATA, FILES, SOURCES = "task", "data", "files", "sources"  # places
-CODE = "code"  # the place of the sources' digests without comments
+DATA, OTHER_DATA, FILES, CODE = "task", "data", "files", "code"  # places
+SOURCES = "sources"  # the place in which folders up to 0.7.0 have the digests of whole files, with comments
 SEEDED, LEGACY = "seeded", "legacy"  # sampling rules; an assignment of clients to nodes may be LEGACY too
 UNNAMED = "unnamed"  # the assignment of a run without names
 ROUNDING = 1e-3  # relative; threads and machines add in other orders
@@ -72,13 +70,11 @@ class Identity:
     clients: Sequence[str] = ()
     assignment: str = ""
     corrections: Sequence[str] = ()
-    has_corrected_data: bool = False  # then the folder needs its `corrections`, even if it has nothing else
+    scheme: int = 0
 
     def record(self) -> dict[str, Any]:
-        """Return the content of the file; empty if the configuration says all."""
-        if not (self.parts or self.numbers or self.sampling or self.node_names or self.has_corrected_data):
-            return {}
-        return {name: value for name, value in vars(self).items() if name not in ("damage", "has_corrected_data")}
+        """Return the content of the file."""
+        return {name: value for name, value in vars(self).items() if name != "damage"}
 
 
 def identity_of(run: Run) -> Identity:
@@ -88,13 +84,12 @@ def identity_of(run: Run) -> Identity:
         "clients": matched_clients(run),
         "assignment": assignment_of(run),
         "corrections": recorded_corrections(run),
-        "has_corrected_data": any(data_corrections(run)),
+        "scheme": SCHEME,
     }
     run = without_network(run)
-    sources = dict(own_files((run, run.scheme)))
-    parts = parts_of(run) | (
-        {SOURCES: sources, CODE: dict(own_files((run, run.scheme), comments=False))} if sources else {}
-    )
+    parts = parts_of(run)
+    if code := code_by_file((run, run.scheme)):
+        parts[CODE] = code
     if algorithm := algorithm_parts(run):
         parts["algorithm"] = algorithm
     sampling = sampling_of(run)
@@ -105,6 +100,11 @@ def identity_of(run: Run) -> Identity:
     return Identity(
         parts, numbers, fits_outputs(run), run.checks.outline, sampling, validation, undone_activation(run), **nodes
     )
+
+
+def code_by_file(value: object) -> dict[str, str]:
+    """Return the digests of the `own_modules` by the names of their files."""
+    return {Path(module.file).name: module.code_sha256 for module in own_modules(value)}
 
 
 def fits_outputs(run: Run) -> bool:
@@ -185,7 +185,7 @@ def algorithm_parts(run: Run) -> dict[str, str]:
     parts = algorithm.read().parts
     # A reading misses installed code, and names that are looked up late. A script changes with each added seed.
     if type(algorithm.value).__module__ != "__main__":
-        parts |= {name: HASHED + sha256 for name, sha256 in own_files(algorithm.value, comments=False)}
+        parts |= {name: HASHED + sha256 for name, sha256 in code_by_file(algorithm.value).items()}
     return parts
 
 
@@ -235,4 +235,11 @@ def recorded_identity(path: Path) -> Identity:
     fits = content.get("fits_outputs") is True
     nodes: dict[str, Any] = {key: names_in(content, key) for key in ("node_names", "clients", "corrections")}
     nodes["assignment"] = str(content.get("assignment", ""))
-    return Identity(content["parts"], numbers, fits, outline, sampling, validation, content.get("activation"), **nodes)
+    nodes["scheme"] = content.get("scheme", 0)
+    parts = {place: _upgraded(found) for place, found in content["parts"].items()}
+    return Identity(parts, numbers, fits, outline, sampling, validation, content.get("activation"), **nodes)
+
+
+def _upgraded(parts: dict[str, str]) -> dict[str, str]:
+    """Spell parts as today's scheme does, which has neither dsgd's modules nor the docstrings of wrappers."""
+    return {name: short_names(text) for name, text in parts.items() if not name.endswith((".__doc__", ".__module__"))}

@@ -38,7 +38,8 @@ class Entry:
         digest: Identifies all that decides its result; empty in a folder of dsgd 0.3 or earlier.
         config: Its full configuration.
         excluded: The reason why it is not supported, or why an earlier release has not counted it.
-        code_digest: Like `digest`, but without the comments of the user's files; empty for dsgd 0.4 or earlier.
+        code_digest: Identifies its code, data and files, without its settings.
+        scheme: The version of these digests. Those of another version say nothing.
     """
 
     name: str
@@ -48,6 +49,7 @@ class Entry:
     config: dict[str, Any] = field(default_factory=dict)
     excluded: str = ""
     code_digest: str = ""
+    scheme: int = 0
 
 
 @dataclass(frozen=True)

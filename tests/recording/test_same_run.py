@@ -16,7 +16,6 @@ from torch import nn
 import dsgd
 from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
-from dsgd.introspection import digests_0_2 as former_identity
 from dsgd.models import own
 from dsgd.recording.identity import agree
 from dsgd.training.provenance import plugins
@@ -279,51 +278,36 @@ def test_commands_refuse_a_changed_model_of_a_plug_in(tmp_path, dsgd_command):
         assert "model.bent() differs" in said
 
 
-def former_digest(value):
-    former_identity.note_former(name := uuid4().hex, value)
-    (found,) = former_identity.former_digests(name) - {None}
-    return found
-
-
 def as_released(monkeypatch):
-    """Let runs be made with the digest and the sampling rule of dsgd 0.2.0."""
+    """Let runs be made with an unknown digest and the sampling rule of dsgd 0.2.0."""
     monkeypatch.setattr("dsgd.training.task.Task._legacy", True, raising=False)
     monkeypatch.setattr("dsgd.recording.into_folder.with_rules", lambda run, old: run)
     for user in (own, run_fields):
-        monkeypatch.setattr(user, "digest", former_digest)
+        monkeypatch.setattr(user, "digest", lambda value: uuid4().hex)
 
 
 def doubled(x, by=(2, "times")):
     return by[0] * x
 
 
-def test_the_former_digest_is_that_of_the_release(monkeypatch):
-    monkeypatch.setattr(doubled, "__module__", "__main__")
-    released = "ab85d849400b1ac9950c8055545b83989f27478a8ea1cfd679bf0f82ab22c753"
-    assert former_digest(partial(doubled, np.ones(2), by=torch.ones(2))) == released
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("salted", [False, True])
-def test_a_folder_with_the_former_digest_continues(tmp_path, monkeypatch, capsys, salted):
-    def made(salt, eps=0):
-        model = Net(eps=eps)
-        model.bend = lambda x: x + model.eps  # its copy has another former digest
-        if salted:
-            model._original_object_hash = salt
+def test_a_folder_with_only_an_unknown_digest_continues_if_step_0_agrees(tmp_path, monkeypatch, capsys):
+    def made(shift=0):
+        model = Net()
+        with torch.no_grad():
+            next(model.parameters()).add_(shift)
         return a_run(model=model, augment=[doubled], optimizer=torch.optim.Adam, lr=0.1)
 
     with monkeypatch.context() as released:
         as_released(released)
-        interrupt(made(1), tmp_path)
+        interrupt(made(), tmp_path)
     (tmp_path / "identity.json").unlink()
-    if not salted:
-        with pytest.raises(ConfigError, match="model differs"):
-            dsgd.train(made(2, eps=1), out=tmp_path, resume=True)
-    assert same(dsgd.train(made(2), out=tmp_path, resume=True), dsgd.train(made(2)))
-    assert ("differs in each process" in capsys.readouterr().err) == salted
-    dsgd.load(tmp_path, made(2, eps=1))
-    assert "another model" in capsys.readouterr().err
+    with pytest.raises(ConfigError, match="other numbers at step 0"):
+        dsgd.train(made(shift=1), out=tmp_path, resume=True)
+    assert same(dsgd.train(made(), out=tmp_path, resume=True), dsgd.train(made()))
+    assert "model has a digest of an earlier kind" in capsys.readouterr().err
+    dsgd.load(tmp_path, made(shift=1))
+    assert "cannot be compared" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

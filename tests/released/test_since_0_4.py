@@ -1,4 +1,4 @@
-"""What releases hold from 0.4.0 on: final states, indexed sweeps, tunings, shared storage, and users' digests."""
+"""What releases hold from 0.4.0 on: final states, indexed sweeps, tunings, and shared storage."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.released.test_since_0_3 import check_resumed, check_row, events_of_ru
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/final_state"))
-WITH_DIGESTS = sorted(path.parent for path in HERE.glob("*/digests.json"))
+
 EXTRAS = {"privacy": "opacus", "data_frame": "pandas"}
 TUNE = "tune task=digits n=2 batch_size=4 model.widths=[2] steps=4 dtype=float64 lr=0.1,0.2 seed=0 --widen 0"
 
@@ -56,18 +56,6 @@ def check_final_rows(sweep):
     assert sorted(str(key["seed"]) for key in results) == sorted(then)
     for key, rows in results.items():
         check_row(rows[-1], then[str(key["seed"])])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("release", WITH_DIGESTS, ids=lambda path: path.name)
-def test_user_code_that_names_an_offered_object_keeps_its_digest(release):
-    digest_of_user_code = runpy.run_path(str(release / "digests.py"))["digest_of_user_code"]
-    then = read_json(release / "digests.json")
-    offered = {name: found(name) for name in then["each"]}
-    # One digest covers all objects. The single ones take seconds, so they only name the culprits.
-    assert digest_of_user_code([*offered.values()]) == then["all"], [
-        name for name, digest in then["each"].items() if digest_of_user_code(offered[name]) != digest
-    ]
 
 
 @pytest.mark.slow

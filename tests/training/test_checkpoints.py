@@ -180,10 +180,10 @@ def test_a_file_that_is_gone_is_damage_too_and_all_may_be_damaged(three, tmp_pat
 def test_another_run_is_refused_by_name(three):
     checkpoint, other = latest(three), Run(model=Mlp((8,)))
     cases = {
-        "has other settings": (a_run(seed=1), {}),
+        "has other settings": (a_run(), {"config": "0123"}),
         "examples of digits have changed": (a_run(), {"data": "0123"}),
         "holds 310 parameters in another layout": (other, origin(other)),
-        "edited.*--other-version": (a_run(), {"sources": checkpoint.origin["sources"] + " and own parts 0123"}),
+        "edited.*--other-version": (a_run(), {"code": "0123"}),
     }
     for said, (run, recorded) in cases.items():
         evidence = Evidence(three, replace(checkpoint, origin=checkpoint.origin | recorded))

@@ -1,6 +1,5 @@
 """A finished run is found again by its key as long as its numbers would be the same."""
 
-from dataclasses import make_dataclass
 from pathlib import Path
 
 import pytest
@@ -10,19 +9,16 @@ from dsgd.training.provenance import fingerprint
 from dsgd.training.provenance.fingerprint import key
 
 
-def test_a_field_that_a_later_release_adds_keeps_the_key():
-    rho, alpha = ("rho", float, 0.1), ("alpha", float, 0.5)
-    now, later = (make_dataclass("Part", given, frozen=True) for given in ([rho], [rho, alpha]))
-    assert fingerprint._spelled(now(0.3)) == fingerprint._spelled(later(0.3)) != fingerprint._spelled(later(0.3, 0.7))
+def test_the_numerics_version_changes_the_key_and_an_edit_of_dsgd_does_not(monkeypatch):
+    before = key(dsgd.Run())
+    monkeypatch.setattr(fingerprint, "source_digest", lambda: "edited")
+    assert key(dsgd.Run()) == before
+    monkeypatch.setattr(fingerprint, "NUMERICS", "numerics 0")
+    assert key(dsgd.Run()) != before
 
 
-@pytest.mark.parametrize("change", [{"NUMERICS": 0}, {"source_digest": lambda: "edited"}])
-def test_the_numerics_version_changes_the_key_and_an_edit_does_not(monkeypatch, change):
-    run = dsgd.Run()
-    before = key(run)
-    for name, value in change.items():
-        monkeypatch.setattr(fingerprint, name, value)
-    assert (key(run) == before) == ("NUMERICS" not in change)
+def test_equal_numbers_give_one_key():
+    assert key(dsgd.Run(gradient_noise=0)) == key(dsgd.Run()) != key(dsgd.Run(gradient_noise=0.1))
 
 
 @pytest.mark.parametrize("file", ["dsgd/errors.py", "dsgd/gossip/mixing.py", "topologies/formats/files.py"])

@@ -13,7 +13,7 @@ import dsgd
 from dsgd import Run
 from dsgd.config import ConfigError, parse
 from dsgd.training import Constant, Cosine, LrScaling, Warmup, per_epoch
-from dsgd.training.provenance.fingerprint import key, origin
+from dsgd.training.provenance.fingerprint import key
 from dsgd.training.recipe.learning_rates import LEARNING_RATES
 from dsgd.training.validation.fit import check, sampler_of
 
@@ -112,20 +112,16 @@ def test_scaling_for_more_examples_than_the_shards_have_warns():
         check(Run(task={"name": "digits", "partition": "dirichlet"}, n=16, batch_size=128, lr_scaling=LINEAR))
 
 
-def test_a_run_without_scaling_and_warm_up_keeps_its_identity(monkeypatch):
+def test_a_run_without_scaling_and_warm_up_keeps_its_identity():
     run = Run(steps=5)
     assert Run(steps=5, lr_scaling=LINEAR | {"name": "none"}, learning_rate={"warmup": 0}) == run
     assert run.describe()["learning_rate"] == {"name": "constant", "lr": 0.1}
     others = [replace(run, lr_scaling=LINEAR), replace(run, learning_rate={"warmup": 2})]
-    assert len({key(one) for one in (run, *others)}) == len({origin(one)["run"] for one in (run, *others)}) == 3
+    assert len({key(one) for one in (run, *others)}) == 3
 
     old = pickle.loads(pickle.dumps(run))
     del vars(old)["lr_scaling"]
     assert rates(pickle.loads(pickle.dumps(old))) == [0.1] * 5
-    digest, earlier = origin(run)["run"], run.describe()
-    del earlier["lr_scaling"]
-    monkeypatch.setattr(Run, "describe", lambda run: earlier)
-    assert origin(run)["run"] == digest
 
 
 def test_a_subclass_keeps_its_own_lr_scaling():

@@ -9,8 +9,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from dsgd.training.provenance import own_modules, plugins
-from dsgd.training.provenance.fingerprint import key, own_sources
+from dsgd.training.provenance import fingerprint, own_modules, plugins
+from dsgd.training.provenance.fingerprint import key
 from dsgd.training.run import Run
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import FORKS
@@ -236,7 +236,7 @@ def test_a_part_in_an_imported_module_has_the_files_that_lead_to_it(tmp_path):
     files = {"parts.py": parts}
     file = written(tmp_path, "", "", files)
     file.write_text("import dsgd, parts\ndsgd.register('model', 'own')(parts.own)\n")
-    assert len(own_sources(Run(model=plugins.load(file).parts.own()))) == 2
+    assert len(fingerprint.own_modules(Run(model=plugins.load(file).parts.own()))) == 2
 
 
 def key_of_script(script):

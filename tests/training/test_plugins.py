@@ -113,12 +113,12 @@ def test_an_edited_file_makes_another_result_of_those_runs_that_use_it(sign, tmp
         own = plugins.load(sign).Sign()
         return [key(Run(gradient=own)), key(Run(topology=Static(Topology("wheel", 5)))), key(Run())]
 
-    before, sources = keys(), origin(Run(gradient=plugins.load(sign).Sign()))["sources"]
-    sign.write_text(SIGN + "# edited\n")
+    before, sources = keys(), origin(Run(gradient=plugins.load(sign).Sign()))["code"]
+    sign.write_text(SIGN + "EDITED = 1\n")
     after = keys()
     assert [a == b for a, b in zip(before, after, strict=True)] == [False, True, True]
-    assert origin(Run(gradient=plugins.load(sign).Sign()))["sources"] != sources
-    (tmp_path / "wheel.py").write_text(WHEEL + "# edited\n")
+    assert origin(Run(gradient=plugins.load(sign).Sign()))["code"] != sources
+    (tmp_path / "wheel.py").write_text(WHEEL + "EDITED = 1\n")
     plugins.load(tmp_path / "wheel.py")
     assert [a == b for a, b in zip(after, keys(), strict=True)] == [True, False, True]
 

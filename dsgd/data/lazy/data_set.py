@@ -22,7 +22,7 @@ from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
-from dsgd.data.lazy.digest import Contents
+from dsgd.data.lazy.digest import read_data
 from dsgd.data.lazy.parts import DEEPEST, Part, is_of_hugging_face, part_of
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source, measured
@@ -326,7 +326,6 @@ def _described(split: _Split) -> Iterator[bytes]:
     arrays: Sequence[Array] = [split.labels, split.sample] if split.repeats else []
     yield from (array.tobytes() for array in arrays)
     yield f"{split.labels.shape} {shown(split.reader.arguments)}".encode()
-    contents = Contents()
     for part in split.reader.parts:
         yield part.indices.tobytes() + (b"" if part.weights is None else part.weights.tobytes())
-        yield from contents.of((part.dataset, part.collate))
+    yield read_data(split.reader).sha256.encode()

@@ -1,133 +1,139 @@
-"""Describe a data set by what it holds, without reading all of it: files, arrays, settings and the code of transforms.
+"""Describe a data set by what it holds, without reading all of it: the budget of a `Reading` for files and arrays.
 
 The description is the same in every process, and for a copy of the files in another folder. It has the name and size
-of every file, and the content of as many files and as much of each array as a budget allows.
+of every file, and the content of as many files and as much of each array as the budget allows.
 """
 
 from __future__ import annotations
 
-import dis
+import hashlib
 import math
 import os
-from collections.abc import Iterator, Mapping, Sequence
+import random
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum
-from functools import partial
+from dataclasses import dataclass, field
 from pathlib import Path, PurePath
-from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 import numpy as np
 
-from dsgd._moved import digest_name
 from dsgd.data.lazy.parts import is_of_hugging_face
-from dsgd.introspection.own_code import file_of, is_installed_file
+from dsgd.data.lazy.reader import Reader
+from dsgd.introspection.digests import HASHED, MOST_NAMED, NUMBERS, UNREADABLE, Reading
+from dsgd.introspection.object_contents import attributes_of
+from dsgd.introspection.torch_contents import Named
 
 BYTES = 2**26  # of the files in one list, or of one array
 FILES = 4096  # of one list whose content counts
-ITEMS = 1024  # of a list of anything else than files and numbers
+ITEMS = 1024  # of a list of anything else than files, numbers, texts and rows of these
 PIECES = 64  # of an array that is larger than the budget
-DEEPEST = 12
-NUMBERS = (bool, int, float, complex, type(None))
 FOLDERS = ("root", "dir", "folder", "path")  # in the name of an attribute
-# They differ from one run of a program to the next, and decide nothing.
-INCIDENTAL = ("logging", "threading", "multiprocessing", "_thread", "_io", "random", "tqdm")
+LOGS = (".log", ".out")  # files that a data set writes
 
 
-class Contents:
-    """A walk through an object, which yields the bytes that describe it."""
+@dataclass
+class DataReading(Reading):
+    """A reading of a data set, in which files count by their content.
 
-    def __init__(self) -> None:
-        self._seen: dict[int, Any] = {}  # holding the objects keeps their ids from being reused
+    Args:
+        folders: Those of the objects that are being read. Names of files may be relative to them.
+        files: The lists of files that were found.
+    """
 
-    def of(self, value: Any, depth: int = 0, folders: Sequence[str] = ()) -> Iterator[bytes]:
-        """Yield the description of a value. Names of files may be relative to one of the `folders`."""
+    folders: Sequence[str] = ()
+    files: list[Sequence[str]] = field(default_factory=list)
+
+    def add(self, name: str, value: Any) -> None:
+        """Add the parts of a value, or the content of the file that it names."""
+        is_name = isinstance(value, PurePath) or (isinstance(value, str) and "." in value)
+        if is_name and os.path.isfile(value) and not os.fspath(value).endswith(LOGS):
+            self._add_files(name, [os.fspath(value)])
+        elif type(value) is tuple:
+            self._add_row(name, value)
+        else:
+            super().add(name, value)
+        # The examples that were tried stand for a handle, such as an open database.
+        if self.found and self.found[-1][1].startswith(UNREADABLE):
+            self.found[-1] = name, type(value).__name__
+
+    def _add_object(self, name: str, value: Any) -> None:
         import torch
 
-        if isinstance(value, (*NUMBERS, Enum, np.generic, torch.dtype, range)):
-            yield repr(value).encode()
-        elif isinstance(value, str | PurePath):
-            is_file = os.path.isfile(value) and (isinstance(value, PurePath) or "." in value)
-            yield from self.of_files([os.fspath(value)]) if is_file else [os.fsencode(value)]
-        elif isinstance(value, bytes):
-            yield value[:BYTES]
-        elif isinstance(value, type | ModuleType):
-            yield digest_name(value.__name__).encode()
-        elif id(value) not in self._seen and depth < DEEPEST:
-            if not isinstance(value, tuple):  # whether equal tuples are one object is Python's choice
-                self._seen[id(value)] = value
-            yield type(value).__name__.encode()
-            yield from self._inside(value, depth + 1, folders)
-
-    def of_files(self, paths: Sequence[str]) -> Iterator[bytes]:
-        """Yield the description of a list of files."""
-        return _files(paths)
-
-    def _inside(self, value: Any, depth: int, folders: Sequence[str]) -> Iterator[bytes]:
-        import torch
-
-        inner: Any = ()
-        if isinstance(value, torch.Tensor):
-            flat = value.detach().cpu().reshape(-1).contiguous() if value.layout == torch.strided else torch.empty(0)
-            yield from _array(flat.view(torch.uint8).numpy())
-        elif isinstance(value, np.ndarray) and value.dtype.kind not in "OU":
-            yield from _array(value)
-        elif isinstance(value, list | tuple | np.ndarray):
-            yield from self._row(value.ravel().tolist() if isinstance(value, np.ndarray) else value, depth, folders)
-        elif isinstance(value, dict):
-            inner = [*value.items()][:ITEMS]
-        elif isinstance(value, FunctionType):
-            yield from _code(value.__code__)
-            inner = value.__defaults__, _read_by(value)
-        elif isinstance(value, MethodType):
-            inner = value.__func__, value.__self__
-        elif isinstance(value, partial):
-            inner = value.func, value.args, value.keywords
+        if isinstance(value, random.Random | np.random.Generator | np.random.RandomState | torch.Generator):
+            self.found.append((name, "a generator"))  # whose state changes with each example
+        elif isinstance(value, np.ndarray) and value.dtype.kind in "OU":
+            self._add_row(name, value.ravel().tolist())
         elif is_of_hugging_face(value):
-            yield from _table(value)
-            inner = value.format["type"], value.format["format_kwargs"], sorted(value.format["columns"] or ())
+            self._add_pieces(name, _table(value) if self.entries else ())
+            form = value.format
+            self.add(name, (form["type"], form["format_kwargs"], sorted(form["columns"] or ())))
         elif type(value).__name__ == "DataFrame":
-            inner = [column.to_numpy() for _, column in value.items()]
-        elif hasattr(value, "__dict__") and type(value).__module__.partition(".")[0] not in INCIDENTAL:
-            inner, folders = _attributes(value, folders)
-        for one in inner:
-            yield from self.of(one, depth, folders)
+            self.add(name, {column: cells.to_numpy() for column, cells in value.items()})
+        else:
+            outer = self.folders
+            super()._add_object(name, value)
+            self.folders = outer
 
-    def _row(self, items: Sequence[Any], depth: int, folders: Sequence[str]) -> Iterator[bytes]:
-        """Describe a list: all of it if it has files, numbers, texts or rows of these, and else a part."""
-        yield str(len(items)).encode()
+    def _attributes(self, value: Any) -> Named:
+        held = dict(attributes_of(value, logs=True))
+        places = folders_of(held)
+        self.folders = [*places.values(), *self.folders]
+        return ((name, one) for name, one in held.items() if name not in places and "cache" not in name.lower())
+
+    def _is_counted(self, kind: type, attribute: str, value: Any) -> bool:
+        # The attributes show what the constructor did. It may read flags that decide nothing, and a folder's name.
+        is_constructor = attribute in ("__init__", "__post_init__")
+        is_cache = "cache" in attribute.lower() and isinstance(value, dict | list)
+        return not (is_constructor or is_cache) and super()._is_counted(kind, attribute, value)
+
+    def _add_items(self, name: str, items: list[tuple[Any, Any]]) -> None:
+        self._add_row(f"{name}.keys", [key for key, _ in items])
+        self._add_row(name, [item for _, item in items])
+
+    def _add_row(self, name: str, items: Sequence[Any]) -> None:
+        """Add a list: all of it if it has files, numbers, texts or rows of these, and else a part."""
+        self.found.append((name, f"a row of {len(items)}"))
         kinds = {*map(type, items)}
-        if len(items) > 2 and kinds == {tuple} and len({*map(len, items)}) == 1:
-            for column in zip(*items, strict=True):
-                yield from self._row(column, depth, folders)
-        elif kinds and all(issubclass(kind, str | PurePath) for kind in kinds):
-            folder = next((one for one in ("", *folders) if os.path.isfile(os.path.join(one, items[0]))), None)
+        if len(items) > 2 and kinds in ({tuple}, {list}, {dict}) and _have_one_form(items):
+            for column in items[0] if kinds == {dict} else range(len(items[0])):
+                self._add_row(f"{name}[{column}]", [item[column] for item in items])
+        elif all(issubclass(kind, (*NUMBERS, np.number)) for kind in kinds):
+            self._add_pieces(name, [repr(items).encode()])
+        elif len(items) > 1 and all(issubclass(kind, str | PurePath) for kind in kinds):
+            folder = next((one for one in ("", *self.folders) if os.path.isfile(os.path.join(one, items[0]))), None)
             if folder is None:
-                yield from map(os.fsencode, items)
+                self._add_pieces(name, map(os.fsencode, items))
             else:
-                yield from self.of_files([os.path.join(folder, one) for one in items])
-        elif kinds <= {*NUMBERS}:
-            yield repr(items).encode()
+                self._add_files(name, [os.path.join(folder, one) for one in items])
         else:
             for item in items[:: math.ceil(len(items) / ITEMS)]:
-                yield from self.of(item, depth, folders)
+                self.add(name, item)
+
+    def _add_files(self, name: str, paths: Sequence[str]) -> None:
+        self.files.append(paths)
+        names = (os.fsencode(os.path.basename(path)) for path in paths)
+        self._add_pieces(name, _files(paths) if self.entries else names)
+
+    def _add_pieces(self, name: str, pieces: Iterable[bytes]) -> None:
+        self.found.append((name, _digest(pieces)))
+
+    def _text_of_entries(self, value: Any) -> str:
+        import torch
+
+        if not self.entries or value.nbytes <= BYTES:
+            return super()._text_of_entries(value)
+        if isinstance(value, torch.Tensor):
+            value = value.detach().cpu().reshape(-1).contiguous().view(torch.uint8).numpy()
+        return _digest(_array(value))
 
 
-def _attributes(value: Any, folders: Sequence[str]) -> tuple[list[Any], list[str]]:
-    """Return an object's settings and its own code, and the folders that it names."""
-    import torch
-
-    # A wrapper, such as that of functools.cache, holds the name of its function's module.
-    held = {name: digest_name(one) if name == "__module__" else one for name, one in vars(value).items()}
-    places = folders_of(held)
-    # Dictionaries are caches, or hold what a transform drew last, unless they are the layers of a module.
-    found = [(name, one) for name, one in sorted(held.items()) if name not in places and not isinstance(one, dict)]
-    found = [(name, one) for name, one in found if "cache" not in name.lower()]
-    if isinstance(value, torch.nn.Module):
-        found += [*value.named_children(), *value.named_buffers(recurse=False), *value.named_parameters(recurse=False)]
-    own = [vars(kind) for kind in type(value).__mro__ if not _is_installed(kind.__module__)]
-    methods = [one for names in own for name, one in names.items() if isinstance(one, FunctionType) and _acts(name)]
-    return [*found, *methods], [*places.values(), *folders]
+def read_data(reader: Reader, entries: bool = True) -> DataReading:
+    """Take the data sets of a split apart. Without `entries`, read no array and no file."""
+    reading = DataReading(logs=False, entries=entries)
+    for part in reader.parts:
+        reading.add("", (part.dataset, part.collate))
+    return reading
 
 
 def folders_of(attributes: Mapping[str, Any]) -> dict[str, str]:
@@ -139,45 +145,16 @@ def folders_of(attributes: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-def _acts(method: str) -> bool:
-    return method in ("__getitem__", "__getitems__", "__call__") or not method.startswith("__")
+def _have_one_form(rows: Sequence[Any]) -> bool:
+    """Return True if all rows have the same few keys, or the same small length."""
+    return len(rows[0]) <= MOST_NAMED and len({tuple(row) if isinstance(row, dict) else len(row) for row in rows}) == 1
 
 
-def _is_installed(module: str | None) -> bool:
-    """True by a module's file alone. Stored digests cover the code of dsgd and torch where these run from sources."""
-    return module == "builtins" or is_installed_file(file_of(module or "") or "")
-
-
-def _read_by(function: FunctionType) -> list[Any]:
-    """Return the enclosed values of a function, and the global ones if it is the user's."""
-    found = []
-    for cell in function.__closure__ or ():
-        try:
-            found.append(cell.cell_contents)
-        except ValueError:  # a name that has no value yet
-            continue
-    names = () if _is_installed(function.__module__) else _names(function.__code__)
-    found += [function.__globals__[name] for name in dict.fromkeys(names) if name in function.__globals__]
-    return [one for one in found if not isinstance(one, dict)]
-
-
-def _names(code: CodeType) -> Iterator[str]:
-    """Yield the global names that code reads and does not set. `co_names` also has the names of attributes."""
-    steps = [*dis.get_instructions(code)]
-    written = {step.argval for step in steps if step.opname == "STORE_GLOBAL"}
-    yield from (step.argval for step in steps if step.opname == "LOAD_GLOBAL" and step.argval not in written)
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names(inner)
-
-
-def _code(code: CodeType) -> Iterator[bytes]:
-    yield code.co_code + repr(code.co_names).encode()
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _code(constant)
-        else:  # the order of a set has a salt
-            yield repr(sorted(map(repr, constant)) if isinstance(constant, frozenset) else constant).encode()
+def _digest(pieces: Iterable[bytes]) -> str:
+    digest = hashlib.sha256()
+    for piece in pieces:
+        digest.update(len(piece).to_bytes(8, "big") + piece)
+    return HASHED + digest.hexdigest()[:32]
 
 
 def _files(paths: Sequence[str]) -> Iterator[bytes]:
@@ -197,12 +174,9 @@ def _size(path: str) -> int:
         return -1
 
 
-def _array(array: np.ndarray[Any, Any], budget: int = BYTES) -> Iterator[bytes]:
+def _array(array: np.ndarray[Any, Any]) -> Iterator[bytes]:
     yield f"{array.dtype} {array.shape}".encode()
-    if array.nbytes <= budget:
-        yield array.tobytes()
-        return
-    count = max(1, budget // PIECES // array.itemsize)
+    count = max(1, BYTES // PIECES // array.itemsize)
     for start in np.linspace(0, array.size - count, PIECES).astype(np.int64).tolist():
         yield array.flat[start : start + count].tobytes()
 

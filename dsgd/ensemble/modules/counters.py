@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.modules.closures import content_of, names_in
 from dsgd.ensemble.modules.outside import is_users
 from dsgd.ensemble.modules.state import ATOMS, holds_state
-from dsgd.introspection.own_code import FILLING, is_installed, source_of
+from dsgd.introspection.own_code import FILLING, is_installed
+from dsgd.introspection.running_code import source_of
 
 if TYPE_CHECKING:
     from torch import nn
@@ -138,7 +139,7 @@ def _function_uses(function: FunctionType, names: set[str]) -> bool:
     # The methods of nn.Module itself read no attribute of a subclass.
     if not words & names or function.__module__ == "torch.nn.modules.module":
         return False
-    if source := source_of(code):
+    if source := source_of(function):
         return _uses(ast.parse(source), names)
     # Without source, as in `python -c`, only `self.name += ...` is recognised: it copies `self` before the load.
     return bool(names & {*_words(code.co_consts)}) or any(

@@ -15,8 +15,9 @@ from typing import Any
 
 from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.errors import InputError
+from dsgd.introspection.digests import SCHEME
 from dsgd.recording.checkpoints import STATE, Checkpoint, generations
-from dsgd.recording.identity import Identity, recorded_identity
+from dsgd.recording.identity import CODE, SOURCES, Identity, recorded_identity
 from dsgd.recording.job import BESIDE_RUN
 from dsgd.recording.stored.upgrades import from_0_2, networks
 from dsgd.storage.files import json_in, read_if_intact
@@ -27,10 +28,12 @@ from dsgd.storage.run_record import Record
 from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.clock.stopwatch import Timeline
-from dsgd.training.provenance.corrections import CLASS_NAMES, FAULTS, data_corrections
-from dsgd.training.provenance.fingerprint import digest_of
+from dsgd.training.provenance.corrections import CLASS_NAMES, FAULTS, data_corrections, unrecorded_corrections
+from dsgd.training.provenance.fingerprint import digest_of, lazy_readers
+from dsgd.training.provenance.own_modules import Module
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
+from dsgd.training.task import Task
 
 STARTED_AGAIN_BY = "dsgd"  # in the event of a resume that found no checkpoint: the release of all numbers from there on
 
@@ -120,10 +123,36 @@ class Evidence:
                 break
         return next((ledger for ledger in ledgers if ledger and ledger.steps >= steps), None)
 
-    def has_former_digest(self, recorded: str, present: str) -> bool | None:
-        """Return True if the folder knows the same code by another kind of digest; None if that is unknown."""
-        is_former = from_0_2.is_former_digest(recorded, present)
-        return bool(is_former) if self.identity.parts else is_former
+    @property
+    def corrections(self) -> set[str]:
+        """Return the corrections that the run was trained with."""
+        return {*self.identity.corrections, *unrecorded_corrections(self.release)}
+
+    @property
+    def has_other_scheme(self) -> bool:
+        """Return True if the folder's digests of equal code and lazy data may differ from today's."""
+        return self.identity.scheme != SCHEME
+
+    def has_unknown_data(self, task: Task) -> bool:
+        """Return True if the folder's hash of these data is of another scheme, as it is for lazy ones."""
+        return self.has_other_scheme and any(lazy_readers(task))
+
+    def has_source(self, module: Module) -> bool:
+        """Return True if the folder has recorded a Python file with this code, whatever its name."""
+        return not self.source_hashes.isdisjoint((module.sha256, module.code_sha256))
+
+    @cached_property
+    def source_hashes(self) -> set[str]:
+        """Return the digests of the user's files, with and without comments."""
+        parts = self.identity.parts
+        hashes = {*parts.get(SOURCES, {}).values(), *parts.get(CODE, {}).values()}
+        for entry in listed_plugins(self.plugins):
+            hashes |= {
+                str(entry.get("sha256")),
+                str(entry.get("code_sha256")),
+                *map(str, entry.get("imports", {}).values()),
+            }
+        return hashes
 
     def comparable(self, pairs: Pairs, written: Collection[str]) -> Pairs:
         """Leave out the flat settings that differ only because the folder's version could not record them."""
@@ -138,6 +167,12 @@ class Evidence:
         if CLASS_NAMES in self.identity.corrections or CLASS_NAMES not in data_corrections(run):
             return ""
         return f"in dsgd {self.release}, {FAULTS[CLASS_NAMES]}; for corrected numbers, train the run in a new folder"
+
+
+def listed_plugins(recorded: Any) -> list[dict[str, Any]]:
+    """Return the well-formed entries of a list of plug-ins. Anybody may have written it."""
+    entries = [entry for entry in recorded if isinstance(entry, dict)] if isinstance(recorded, list) else []
+    return [one for one in entries if isinstance(one.get("file"), str) and isinstance(one.get("imports", {}), dict)]
 
 
 def check_bytes(record: Record, run: Run, ledger: Ledger, timeline: Timeline) -> None:

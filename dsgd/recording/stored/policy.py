@@ -14,7 +14,7 @@ from pathlib import Path
 
 from dsgd.errors import ConfigError, InputError, MissingFile, Problem, one_line
 from dsgd.recording.display.console import say
-from dsgd.recording.identity import agree, algorithm_parts, assignment_of, numbers_of
+from dsgd.recording.identity import FILES, agree, algorithm_parts, assignment_of, numbers_of
 from dsgd.recording.stored.comparison import (
     OF_OBJECTS,
     Difference,
@@ -26,6 +26,9 @@ from dsgd.recording.stored.comparison import (
 )
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import OpenRun
+from dsgd.training.provenance.corrections import NUMERICS, corrections
+from dsgd.training.provenance.fingerprint import counted_modules, without_network
+from dsgd.training.provenance.own_parts import own_digests
 from dsgd.training.run import Run
 
 NAMED = 4  # differences in a message
@@ -79,12 +82,13 @@ TABLE = {
     Kind.FROZEN_WEIGHTS:       (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, REFUSE,  ACCEPT),
     Kind.NUMBERS:              (ACCEPT, WARN,   WARN,   REFUSE, ACCEPT, REFUSE,  ANEW),
     Kind.FINAL_NUMBERS:        (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, WARN,    ACCEPT),
+    Kind.FIRST_ROW:            (ACCEPT, ACCEPT, ACCEPT, REFUSE, ACCEPT, REFUSE,  ANEW),
     Kind.DIGEST:               (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, REFUSE,  KEY),
     Kind.VERSION:              (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, WARN,    ACCEPT),
     Kind.FAULT:                (ACCEPT, WARN,   ACCEPT, ACCEPT, WARN,   WARN,    KEY),
     Kind.SHARDS:               (ACCEPT, ACCEPT, ACCEPT, ACCEPT, ACCEPT, REFUSE,  KEY),
     Kind.UNRECORDED_ALGORITHM: (ACCEPT, ACCEPT, ACCEPT, ACCEPT, WARN,   WARN,    WARN),
-    Kind.SALTED_DIGEST:        (ACCEPT, WARN,   WARN,   WARN,   ACCEPT, ACCEPT,  KEY),
+    Kind.OTHER_SCHEME:         (ACCEPT, WARN,   WARN,   WARN,   ACCEPT, ACCEPT,  KEY),
     Kind.DAMAGED_RECORD:       (WARN,   REFUSE, REFUSE, REFUSE, ACCEPT, WARN,    ANEW),
 }
 # fmt: on
@@ -94,7 +98,7 @@ POLICY = {purpose: {kind: row[column] for kind, row in TABLE.items()} for column
 STRICT = {Kind.VERSION: REFUSE}
 OTHER_VERSION = {
     **dict.fromkeys([*OF_OBJECTS - {Kind.SETTING}, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE], WARN),
-    **dict.fromkeys([Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS], ACCEPT),
+    **dict.fromkeys([Kind.FROZEN_WEIGHTS, Kind.NUMBERS, Kind.FINAL_NUMBERS, Kind.FIRST_ROW], ACCEPT),
 }
 # For `--other-version` without a checkpoint, where the run starts again; and for SHOW, unless the data are in files
 ANY_EXAMPLES = dict.fromkeys([Kind.DATA, Kind.REREAD_DATA, Kind.VALIDATION, Kind.ANY_DATA, Kind.NODES], ACCEPT)
@@ -102,7 +106,7 @@ ANY_EXAMPLES = dict.fromkeys([Kind.DATA, Kind.REREAD_DATA, Kind.VALIDATION, Kind
 ONE_OF_MANY = dict.fromkeys([Kind.UNRECORDED_ALGORITHM, Kind.FAULT], ACCEPT)
 # For its checkpoint, after REUSE has compared the code
 FOUND_BY_KEY = ONE_OF_MANY | dict.fromkeys(
-    [*OF_OBJECTS, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE, Kind.NUMBERS], ACCEPT
+    [*OF_OBJECTS, Kind.ALGORITHM, Kind.PLUGIN, Kind.SOURCE, Kind.NUMBERS, Kind.FIRST_ROW], ACCEPT
 )
 # For `dsgd equivalence RUN`, which trains new runs on the run's data
 SAME_EXAMPLES = {kind: ACCEPT for kind in Kind if kind not in ANY_EXAMPLES}
@@ -177,6 +181,21 @@ def is_reusable(folder: Path, run: Run) -> bool:
     if not (numbers_of(run) or algorithm_parts(run)):  # then the key identifies its code
         kinds.remove(Kind.DAMAGED_RECORD)
     return not any(compare(OpenRun(Evidence(folder), run), kinds))
+
+
+def holds_run(folder: Path, run: Run) -> bool:
+    """Return True if a folder's own records show the run's code, data, files and corrections, whatever its key."""
+    evidence, run = Evidence(folder), without_network(run)
+    if not all(map(evidence.has_source, counted_modules(run))):
+        return False
+    if not evidence.corrections.issuperset([NUMERICS, *corrections(run)]):
+        return False
+    if run.files() and FILES not in evidence.identity.parts:
+        return False
+    kinds = {kind for kind in Kind if POLICY[Purpose.REUSE][kind] is KEY}
+    if not any(own_digests(run)):  # then its files identify its code
+        kinds -= OF_OBJECTS - {Kind.SETTING}
+    return not any(compare(OpenRun(evidence, run, "program"), kinds - {Kind.LAYERS}))
 
 
 def _are_alike(first: Run, second: Run) -> bool:

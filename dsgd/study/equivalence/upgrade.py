@@ -26,12 +26,8 @@ LABELS = VERDICTS | {"conclusion": "SAM explains D-SGD", FAIR_TWIN: "centralized
 
 
 def default_folder(name: str, run: Run) -> Path:
-    """Return a folder whose name does not depend on comments, unless an earlier release has named one with them."""
-    for comments in (True, False):
-        folder = RUNS / valid_name(f"equivalence-{name[:70]}-{fingerprint.key(run, comments=comments)[:8]}")
-        if folder.exists():
-            break
-    return folder
+    """Return the folder that an equivalence of this run has unless the user names one."""
+    return RUNS / valid_name(f"equivalence-{name[:70]}-{fingerprint.key(run)[:8]}")
 
 
 def candidate_plans(plans: Mapping[Key, Plan], folder: Path) -> list[Mapping[Key, Plan]]:

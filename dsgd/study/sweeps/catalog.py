@@ -14,10 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dsgd._version import __version__
 from dsgd.storage.files import append_line, rows_of
 from dsgd.storage.run_index import INDEX, Request
 from dsgd.study.run_store import EXTENT, read_requests, settings_text
-from dsgd.training.provenance.fingerprint import digest_of, source_digest
+from dsgd.training.provenance.fingerprint import digest_of
 
 CATALOG = ".catalog.jsonl"
 SHORT = 12  # characters of a digest
@@ -30,7 +31,7 @@ class Line(NamedTuple):
     order: int = 0
     settings: str = ""
     names: str = ""
-    dsgd: str = ""  # the digest of its sources, since another version spells settings differently
+    dsgd: str = ""  # its version, since another one spells settings differently
 
 
 def add_to_catalog(folder: Path, request: Request) -> None:
@@ -41,7 +42,7 @@ def add_to_catalog(folder: Path, request: Request) -> None:
         request.order,
         "/".join(_settings_digest(entry.config) for entry in entries),
         "/".join(entry.name for entry in entries),
-        source_digest()[:SHORT],
+        __version__,
     )
     with suppress(OSError):
         append_line(folder / INDEX / CATALOG, json.dumps(line))
@@ -68,7 +69,7 @@ def _lines(folder: Path) -> Iterator[Line]:
             line = Line(*json.loads(text))
         except (ValueError, TypeError, RecursionError):
             continue
-        if [*map(type, line)] == types and line.dsgd == source_digest()[:SHORT]:
+        if [*map(type, line)] == types and line.dsgd == __version__:
             yield line
 
 

@@ -32,6 +32,7 @@ from dsgd.study.sweeps.placement import Placed
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds
 from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
+from dsgd.training.provenance.call_start import one_call
 from dsgd.training.run import Run
 
 Outcome = TypeVar("Outcome", covariant=True)
@@ -88,7 +89,7 @@ def execute(
 ) -> Outcome:
     """Conduct a job in the folder `out`, or in a temporary one. The files that `report` writes are mirrored too."""
     check_job(job, execution)
-    with ShortTraceback(), ExitStack() as stack:
+    with ShortTraceback(), one_call(may_refuse=not execution.is_command), ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="dsgd-")) if out is None else out)
         kept = replace(kept_runs(job, folder, execution), temporary=out is None)
         if out is not None:

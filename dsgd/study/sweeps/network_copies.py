@@ -14,7 +14,6 @@ from dsgd.recording.trackers import IDS
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json, write_summary
 from dsgd.storage.run_record import read_record
-from dsgd.study.sweeps.upgrade import naming_parameters
 from dsgd.targets import SECONDS
 from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.settings.named_network import network_files
@@ -31,7 +30,7 @@ def folder_name(run: Run, key: str) -> str:
     """Return the name of a run's folder. Its `key` knows nothing of a network that only gives it seconds."""
     if run.network is None:
         return key[:NAME]
-    digest = hashlib.sha256(to_json(naming_parameters(run)).encode()).hexdigest()
+    digest = hashlib.sha256(to_json(described(run)["network"]).encode()).hexdigest()
     return (key[:OF_TRAINING] + digest)[:NAME]
 
 

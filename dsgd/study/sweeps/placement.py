@@ -9,19 +9,22 @@ from numbers import Real
 from pathlib import Path
 from typing import Any
 
+from dsgd.introspection.digests import SCHEME
 from dsgd.introspection.object_contents import ADDRESS
+from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import with_shared_rules
-from dsgd.recording.stored.policy import distinct_folders
+from dsgd.recording.stored.policy import distinct_folders, holds_run
 from dsgd.storage.launch import directory_digest
 from dsgd.storage.manifest import file_digest
 from dsgd.storage.run_folder import jsonable
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study.analysis.keys import Key, labels_of, tuned_values
 from dsgd.study.analysis.names import names_in
+from dsgd.study.run_store import settings_text
 from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
-from dsgd.study.sweeps.upgrade import is_unindexed_run
 from dsgd.training.provenance import fingerprint, plugins
+from dsgd.training.provenance.call_start import settle_code
 from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
 
@@ -66,24 +69,31 @@ def place(
     Raises:
         FileNotFoundError: A run's data are missing.
     """
+    if key is fingerprint.key:
+        settle_code(runs.values())
     earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
-    runs, has_old_runs = with_shared_rules(folder, runs, [*_latest(earlier)])
-    names = {label: _names(run, key) for label, run in runs.items()}
-    own = {label: f"{prefixes[label]}-{name[:SHORT]}" if prefixes else name for label, (name, *_) in names.items()}
-    by_seed = defaultdict(list)
-    for entry in _latest(earlier):
-        by_seed[str(entry.config.get("seed"))].append(entry)
-    for label, run in runs.items():
-        same = [entry.name for entry in by_seed[str(run.seed)] if _is_same(entry, run, *names[label])]
+    stored = [*_latest(earlier)]
+    runs, has_old_runs = with_shared_rules(folder, runs, stored)
+    entries = {label: _entry(label, run, key) for label, run in runs.items()}
+    own = {
+        label: f"{prefixes[label]}-{one.digest[:SHORT]}" if prefixes else one.digest for label, one in entries.items()
+    }
+    by_digest, by_settings = defaultdict(list), defaultdict(list)
+    for old in stored:
+        by_digest[old.digest].append(old.name)
+    if key is fingerprint.key and any(entry.digest not in by_digest for entry in entries.values()):
+        for old in stored:
+            by_settings[settings_text(old.config)].append(old)
+    for label, entry in entries.items():
+        same = by_digest[entry.digest]
+        if by_settings and not same:  # another version of dsgd may have stored it
+            alike = by_settings[settings_text(entry.config)]
+            same = [old.name for old in alike if _has_contents(folder, old, entry, runs[label])]
         if same and own[label] not in same:
             own[label] = min(same, key=len)
     folders = distinct_folders(runs, {label: folder / "runs" / name for label, name in own.items()})
-    entries = []
-    for label, run in runs.items():
-        config = jsonable(described(run) | plugins.recorded())
-        settings = plain_settings(keys[label]) if keys else {}
-        _, digest, code_digest = names[label]
-        entries.append(Entry(folders[label].name, label, settings, digest, config, code_digest=code_digest))
+    for label, entry in entries.items():
+        entries[label] = replace(entry, name=folders[label].name, key=plain_settings(keys[label]) if keys else {})
     inputs = sorted({file for run in runs.values() for file in run.inputs()})
     request.update(
         order=request.get("order") or last_order + 1,
@@ -93,7 +103,7 @@ def place(
         named=request.get("named") or names_in((keys or {}).values()),
         tuned=request.get("tuned") or _tuned_values(runs, keys or {}),
     )
-    return Placed(runs, folders, Request(entries, **request), earlier, key, has_old_runs)
+    return Placed(runs, folders, Request([*entries.values()], **request), earlier, key, has_old_runs)
 
 
 def _tuned_values(runs: Mapping[str, Run], keys: Mapping[str, object]) -> dict[str, Any]:
@@ -101,38 +111,36 @@ def _tuned_values(runs: Mapping[str, Run], keys: Mapping[str, object]) -> dict[s
     return {label: jsonable(own) for label, own in values.items() if own}
 
 
-def digest_of(run: Run) -> str:
-    """Return the digest by which the index finds a run."""
-    return _names(run, fingerprint.key)[1]
+def digest_of(run: Run, key: Callable[[Run], str] = fingerprint.key) -> str:
+    """Return the digest that names a run's new folder, and by which the index finds it at once."""
+    return folder_name(run, key(run))
 
 
-def is_recorded_run(entry: Entry, run: Run) -> bool:
-    """Return True if a run has the settings, the code and the data of an entry of the index."""
-    return _is_same(entry, run, *_names(run, fingerprint.key))
+def _entry(label: str, run: Run, key: Callable[[Run], str]) -> Entry:
+    """Return a run's entry in the index, without its folder and its swept settings."""
+    config = jsonable(described(run) | plugins.recorded())
+    contents = fingerprint.contents_digest(run) if key is fingerprint.key else ""
+    return Entry("", label, digest=digest_of(run, key), config=config, code_digest=contents, scheme=SCHEME)
 
 
-def _names(run: Run, key: Callable[[Run], str]) -> tuple[str, str, str]:
-    """Return the name that all releases give to a run's folder, and its digests in the index with and without comments.
+def is_recorded_run(folder: Path, old: Entry, run: Run) -> bool:
+    """Return True if a run has the settings, the code and the data of an entry in a folder's index."""
+    new = _entry(old.label, run, fingerprint.key)
+    return settings_text(old.config) == settings_text(new.config) and _has_contents(folder, old, new, run)
 
-    Where it can, the digest leaves out the text of the main script, which changes whenever the user adds a seed there.
-    As in a notebook, the code and the variables that the run takes from the script still count.
-    """
-    name = folder_name(run, key(run))
-    if key is not fingerprint.key or not fingerprint.own_sources(run):
-        return name, name, name
-    script = not fingerprint.digests_script(run)
-    digest = name if script else folder_name(run, fingerprint.key(run, script=False))
-    return name, digest, folder_name(run, fingerprint.key(run, script, comments=False))
+
+def _has_contents(folder: Path, old: Entry, new: Entry, run: Run) -> bool:
+    """Return True if an entry with a run's settings also has its code, data and files."""
+    if old.scheme == new.scheme:
+        return old.code_digest == new.code_digest
+    path = folder / "runs" / old.name
+    if Evidence(path).has_results:
+        return holds_run(path, run)
+    return old.label == new.label  # it starts from step 0, and no other run may take its folder
 
 
 def _latest(requests: Sequence[Request]) -> Iterable[Entry]:
     return {entry.name: entry for request in requests for entry in request.entries if entry.name}.values()
-
-
-def _is_same(entry: Entry, run: Run, name: str, digest: str, code_digest: str) -> bool:
-    if entry.digest:
-        return entry.digest == digest or entry.code_digest == code_digest
-    return is_unindexed_run(entry, run, name)
 
 
 def plain_settings(key: object) -> dict[str, Any]:

@@ -20,7 +20,7 @@ def require_entry(folder: Path, request: Request, entry: Entry, run: Run, remedy
     """Raise ConfigError if a run has the settings of an entry, but may not continue it."""
     path = folder / "runs" / entry.name
     variants = (with_rules(run, old) for old in (False, True))  # `place` chooses between them
-    has_other_key = bool(entry.digest) and not any(is_recorded_run(entry, variant) for variant in variants)
+    has_other_key = bool(entry.digest) and not any(is_recorded_run(folder, entry, variant) for variant in variants)
     opened = OpenRun(
         Evidence(path, request=request), keep_rules(Evidence(path), run, warns=False), has_other_key=has_other_key
     )

@@ -22,7 +22,7 @@ from dsgd.storage.run_index import Entry
 from dsgd.storage.run_record import is_running
 from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
 from dsgd.study.run_store import LENGTHS, settings_text
-from dsgd.study.sweeps.placement import Placed, _is_same, _latest, _names
+from dsgd.study.sweeps.placement import Placed, _latest, is_recorded_run
 from dsgd.training import modifiers
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.provenance.own_parts import mutable_parts, own_parts
@@ -71,7 +71,7 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     """Return the reason why a run cannot continue a stored one of this length; empty if it can."""
     try:
         short = replace(run, **length)
-        same = _is_same(entry, short, *_names(short, key)) and is_reusable(source, short)
+        same = is_recorded_run(source.parents[1], entry, short) and is_reusable(source, short)
     except ValueError:
         same = False
     if not same:

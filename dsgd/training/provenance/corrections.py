@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
@@ -44,18 +44,23 @@ from topologies import Mean, Schedule
 from topologies.networks import AS_IN_0_4, Custom
 from topologies.schedules import gossips
 
+# Folders record the names of corrections, so their wording must not change.
 GOSSIP_ROUNDED, INDEX_LISTS = "gossip is not rounded", "index lists mean a table's rows"
 LABELS_SHIFTED, MASK_GIVEN = "labels that are the input tokens are shifted", "a column of tokens has its mask"
 LOCAL_STABILITY = "local parameters have no stability prediction"
 FLOAT64_DATA = "float64 runs keep float64 data"
 OWN_LOSS = "a model's own loss is the judge"
 WARM_START = "a warm start takes the saved run's model"
-# Folders record the next four names, so their wording must not change.
 USER_ROWS = "index lists mean the user's rows"
 PAIRED_NAMES = "a client has the node of its name even if other names differ"
 CLASS_NAMES = "classes are matched by name"
 VALIDATION_SPLIT = "a validation split is treated as the test split is"
-FAULTS = {  # what earlier releases did, for the user, by the row of `corrections`
+UNITS_READ, NAMED_NODES = "units in headers are read", "nodes are matched by name"
+# Raise the number when a change makes all runs' numbers others, so that studies and sweeps train their runs again
+# instead of taking finished ones. tests/training/test_numerics.py says when.
+NUMERICS = "numerics 1"
+# What earlier releases did, for the user, by the row of `corrections`
+FAULTS_OF_0_2 = {
     "own algorithms are trained alone": "an algorithm of your own could take shortcuts that do not hold for it",
     "bytes are those sent": "bytes_sent did not count what is sent",
     GOSSIP_ROUNDED: "precision=tf32 rounded the gossip on a GPU",
@@ -66,6 +71,8 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     INDEX_LISTS: "index_lists did not mean the rows of the table's file",
     LABELS_SHIFTED: "Hugging Face's labels of a language model were not shifted",
     MASK_GIVEN: "with x='input_ids' a model did not get the attention mask",
+}
+FAULTS = FAULTS_OF_0_2 | {
     LOCAL_STABILITY: "stability_edge predicted a limit as if local parameters were mixed",
     FLOAT64_DATA: "dtype=float64 rounded the data to float32",
     OWN_LOSS: "the model trained on another loss than its own",
@@ -73,30 +80,36 @@ FAULTS = {  # what earlier releases did, for the user, by the row of `correction
     CLASS_NAMES: "classes were matched by the numbers of their ClassLabel, not by its names",
     VALIDATION_SPLIT: "the validation split was ignored, or not transformed as the test split was",
 }
-# The rows of `corrections` that each release lacks.
-OF_DATA = {CLASS_NAMES, VALIDATION_SPLIT}
-LACKING = {
-    "0.1": {*FAULTS},
-    "0.2": {*FAULTS},
-    "0.3": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS, WARM_START, *OF_DATA},
-    "0.4": {WARM_START, *OF_DATA},
-    "0.5": {WARM_START, *OF_DATA},
-    "0.6": OF_DATA,
+# The corrections that folders did not yet record, by the first release that had them. No row is added.
+UNRECORDED = {
+    "0.1": {"numerics 1"},
+    "0.3": {*FAULTS_OF_0_2},
+    "0.4": {LOCAL_STABILITY, FLOAT64_DATA, OWN_LOSS, NAMED_NODES},
+    "0.5": {UNITS_READ},
+    "0.6": {WARM_START},
+    "0.7": {CLASS_NAMES, VALIDATION_SPLIT},
 }
 
 
-def faults(run: Run, release: str) -> dict[str, str]:
-    """Return what a release, such as 0.2.0, did wrongly in runs of this kind, by the name of each correction."""
-    lacking = LACKING.get(".".join(release.split(".")[:2]))
+def unrecorded_corrections(release: str) -> set[str]:
+    """Return the corrections that a release had without recording them; all of these for an unknown release."""
+    series = ".".join(release.split(".")[:2])
+    earlier = (names for first, names in UNRECORDED.items() if series not in ("0.2", *UNRECORDED) or first <= series)
+    return set().union(*earlier)
+
+
+def faults(run: Run, had: Collection[str]) -> dict[str, str]:
+    """Return what went wrong in runs of this kind that `had` only some corrections, by the name of each other one."""
+    lacking = FAULTS.keys() - had
     if not lacking:
         return {}
-    is_recent = lacking <= {WARM_START, *OF_DATA}  # the other corrections build modules
+    is_recent = lacking <= {WARM_START, CLASS_NAMES, VALIDATION_SPLIT}  # the other corrections build modules
     rows = chain(_of_warm_start(run), data_corrections(run)) if is_recent else corrections(run)
     return {name: FAULTS[name] for name in rows if name in lacking}
 
 
 def corrections(run: Run) -> Iterator[str]:
-    """Yield the corrections since 0.2.0 that change this run's result. Raising `NUMERICS` would discard every run."""
+    """Yield the corrections that change this run's result."""
     traits = run.algorithm_traits
     if not is_built_in(type(run.scheme)):
         yield "own algorithms are trained alone"
@@ -132,9 +145,9 @@ def corrections(run: Run) -> Iterator[str]:
     if replaces_loss(run):
         yield OWN_LOSS
     if run.network_decides and misread_by_0_4(run.network, run.topology):
-        yield "units in headers are read"
+        yield UNITS_READ
     if run.network_decides and reads_differently(run.network, run.topology):
-        yield "nodes are matched by name"  # not in FAULTS: an upgrade warns whenever such a folder is read
+        yield NAMED_NODES  # not in FAULTS: an upgrade warns whenever such a folder is read
     yield from _of_warm_start(run)
     yield from data_corrections(run)
     if has_renumbered_lists(run):
@@ -142,8 +155,8 @@ def corrections(run: Run) -> Iterator[str]:
 
 
 def recorded_corrections(run: Run) -> list[str]:
-    """Return the corrections since 0.6.0 that a new folder records, so that it differs from one that lacks them."""
-    names = sorted(OF_DATA)
+    """Return the corrections that a new folder records, so that it differs from one that lacks them."""
+    names = [NUMERICS, *FAULTS, UNITS_READ, NAMED_NODES]
     if not counts_examples(run.task):
         names.append(USER_ROWS)
     if not matches_all_or_none(run.task):

@@ -4,68 +4,72 @@ from __future__ import annotations
 
 import hashlib
 import json
-import sys
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass, replace
 from functools import cache
 from importlib import import_module
 from importlib.metadata import version
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from dsgd._moved import digest_name
+from dsgd.algorithms.traits import is_built_in
+from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.data.groups import column_digest, column_of
+from dsgd.data.lazy.digest import read_data
+from dsgd.data.lazy.reader import Reader
+from dsgd.data.lazy.rows import LazyRows
+from dsgd.data.representatives import source_of
+from dsgd.introspection.calls import once_per_call
+from dsgd.introspection.digests import Reading
 from dsgd.introspection.object_contents import ADDRESS
-from dsgd.introspection.own_code import code_digest
-from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.introspection.own_code import file_of
+from dsgd.introspection.running_code import source_of_module
 from dsgd.storage.manifest import file_digest
-from dsgd.training.provenance.corrections import corrections, reads_differently
-from dsgd.training.provenance.own_parts import OURS, described, own_parts, undescribed
-from dsgd.training.provenance.plugins import Plugin, carried
+from dsgd.training.provenance.corrections import NUMERICS, corrections
+from dsgd.training.provenance.own_modules import Module, module_of, modules_of
+from dsgd.training.provenance.own_parts import OURS, described, own_digests, own_parts
+from dsgd.training.provenance.plugins import carried
 from dsgd.training.run import Run
-from dsgd.training.settings.choices import settings_with
-from dsgd.training.settings.parts import default_of
 from dsgd.training.task import Task
-from topologies import ALL_GRAPHS, ALL_WEIGHTS, Explicit, Topology
+from topologies import ALL_GRAPHS, ALL_WEIGHTS, Topology
 from topologies.arguments import about
-from topologies.networks import EDGES, Custom
-from topologies.schedules import gossips
 
 SHIPPED = ("_experiments", "_benchmarks")  # inside a wheel, beside dsgd's own sources
 
-# Raise it when a change makes any run's numbers others, so that studies and sweeps train their runs again instead of
-# taking finished ones. tests/training/test_numerics.py says when.
-NUMERICS = 1
 
+def key(run: Run) -> str:
+    """Return the digest of all that decides a run's result, which names its folder in a sweep.
 
-def key(run: Run, script: bool = True, comments: bool = True) -> str:
-    """Return the digest that identifies a run's result.
-
-    It covers the run's description, its data and files, the user's own objects and sources, and `NUMERICS`. Fields with
-    default values are left out, so that a later release can add a field. So is the network, unless it decides
-    what is trained. Without `script` the text of the main script is left out too; see `digests_script`.
-    Without `comments` it is the same for sources that differ only in comments, docstrings and layout.
+    It leaves out the network, unless that decides what is trained. It changes whenever dsgd gains a setting.
     """
-    annotations, run = _annotations(run), without_network(run)
-    ignored = [] if script else [digest for _, digest in _sources_of("__main__", comments)[:1]]
-    sources = [digest for digest in own_sources(run, comments) if digest not in ignored]
-    parts = [f"numerics {NUMERICS}", _spelled(run), *_data(run), *sources, *corrections(run)]
-    parts += [file_digest(path) for path in run.files()]
-    parts += [*undescribed(run), *annotations]
-    if run.dtype == "float64":
-        parts += filter(None, [run.task.data.load().float64_digest])
-    return hashlib.sha256("\n".join(parts).encode()).hexdigest()
+    return digest_of([canonical(described(without_network(run))), contents_digest(run)])
 
 
-def _annotations(run: Run) -> list[str]:
-    """Return the node names and edge attributes of a networkx graph, if the network or the links depend on them."""
-    if not isinstance(graph := gossips(run.topology, 0)[1], Explicit) or not graph.annotations:
-        return []
-    edges = isinstance(run.network, Custom) and EDGES in (run.network.latency, run.network.link_bandwidth)
-    return [graph.annotations] * (edges or any(reads_differently(part, graph) for part in (run.network, run.links)))
+@once_per_call
+def contents_digest(run: Run) -> str:
+    """Return the digest of what decides a run's result beside its settings: data, files, code and corrections."""
+    run = without_network(run)
+    code = [module.code_sha256 for module in counted_modules(run)]
+    code += [part.sha256 for part in own_parts(run) if part.sha256]
+    code += own_digests(run)
+    code += [reading.sha256 for reading in lazy_readings(run)]  # a Dataset may have changed since it was given
+    unrounded = run.task.data.load().float64_digest if run.dtype == "float64" else ""
+    return digest_of([type(run).__qualname__, data_digest(run), unrounded, code, [NUMERICS, *corrections(run)]])
 
 
-def digests_script(run: Run) -> bool:
+def canonical(value: Any) -> str:
+    """Return plain values as a text that is the same for 1 and 1.0, for any order of a mapping, and in each process."""
+    numbers_as_text = json.loads(json.dumps(value), parse_int="{}.0".format, parse_float=str)
+    return ADDRESS.sub("", json.dumps(numbers_as_text, sort_keys=True))
+
+
+def counted_modules(run: Run) -> list[Module]:
+    """List the run's `own_modules`, without the main script where that is possible: it changes with each added seed."""
+    return [module for module in own_modules(run) if module.name != "__main__" or not _digests_script(run)]
+
+
+def _digests_script(run: Run) -> bool:
     """Return True if the run takes modules or functions from the main script, and has digests of all that it takes.
 
     Custom components, such as an algorithm, have no digest from before the run. Only their file identifies them.
@@ -80,36 +84,10 @@ def without_network(run: Run) -> Run:
     return run if run.network is None or run.network_decides else replace(run, network=None)
 
 
-def _spelled(value: Any) -> str:
-    """Return the value's repr without fields that have their default, and without addresses."""
-    if isinstance(value, tuple):
-        return f"({', '.join(map(_spelled, value))})"
-    if not is_dataclass(value):
-        return repr(value) if isinstance(value, str) else digest_name(ADDRESS.sub("", repr(value)))
-    settings = (
-        value.settings()
-        if isinstance(value, Run)
-        else {f.name: getattr(value, f.name) for f in fields(value) if f.repr}
-    )
-    spelled = {f: _spelled(settings[f.name]) for f in fields(value) if f.repr}
-    given = (f"{f.name}={text}" for f, text in spelled.items() if text != _spelled(default_of(f)))
-    return f"{type(value).__qualname__}({', '.join(given)})"
-
-
 def origin(run: Run) -> dict[str, str]:
-    """Return the digests that a checkpoint stores: of the run's description, its data and files, and dsgd's sources."""
+    """Return the digests that a checkpoint stores: of the run's data and files, and of the user's code."""
     run = without_network(run)
-    own = hashlib.sha256("\n".join(sources).encode()).hexdigest()[:12] if (sources := own_sources(run)) else ""
-    settings = dict(described(run))
-    for name, counts in settings_with(Run, "digest").items():
-        if counts == "never" or settings.get(name) == LATER_SETTINGS[name]:
-            settings.pop(name, None)
-    return {
-        "run": digest_of(settings),
-        "data": data_digest(run),
-        "sources": f"{source_digest()} with torch {torch_series()}{f' and own parts {own}' if own else ''}",
-        **({"code": digest_of(own_sources(run, comments=False))} if sources else {}),
-    }
+    return {"data": data_digest(run), "code": digest_of([module.code_sha256 for module in own_modules(run)])}
 
 
 def data_digest(run: Run) -> str:
@@ -126,28 +104,45 @@ def data_hashes(run: Run) -> list[str]:
     return [*_data(run)]
 
 
-def own_sources(run: Run, comments: bool = True) -> list[str]:
-    """Return the hashes of the user's files that define parts of the run, and of the modules that they import."""
-    return [digest for _, digest in own_files(run, comments)]
+def own_modules(value: object) -> list[Module]:
+    """List the user's modules that define parts of a run or a component, and those that they import, as they run."""
+    return [module for name in sorted({*_modules(value)}) for module in with_imports(name)]
 
 
-def own_files(run: object, comments: bool = True) -> list[tuple[str, str]]:
-    """Return the files of `own_sources` for a run or a component, each as its name and hash."""
-    modules = sorted({*_modules(run)})
-    return [(Path(file).name, digest) for name in modules for file, digest in _sources_of(name, comments)]
-
-
-def _sources_of(name: str, comments: bool) -> list[tuple[str, str]]:
-    """Return the hashes of a plug-in as it was loaded, also for a part from one of its imported modules."""
+@once_per_call
+def with_imports(name: str) -> list[Module]:
+    """List a module and its imports; for a plug-in, or one of its imports, the plug-in as it was loaded."""
     plugins = [plugin for plugin in carried() if name in (plugin.name, *(module.name for module in plugin.imports))]
-    file = getattr(sys.modules.get(name), "__file__", None)
-    if file and not plugins:
-        plugins = [Plugin(name, file, Path(file).read_bytes()).with_imports()]
-    found = []
-    for plugin in plugins:
-        found.append((plugin.file, plugin.sha256 if comments else code_digest(plugin.source)))
-        found += [(module.file, module.sha256 if comments else module.code_sha256) for module in plugin.imports]
-    return found
+    if plugins:
+        loaded = ((module_of(plugin.name, plugin.file, plugin.source), *plugin.imports) for plugin in plugins)
+        return [*chain.from_iterable(loaded)]
+    if (file := file_of(name)) is None:
+        return []
+    source = source_of_module(name, file)
+    return [module_of(name, file, source), *modules_of(name, file, source, as_they_run=True)]
+
+
+def lazy_readers(task: Task) -> list[Reader]:
+    """List the readers of a task's Datasets that are read when needed. This loads custom data."""
+    source = task.data
+    while source_of(source) is not None:
+        source = source_of(source)
+    if is_built_in(type(source)) and not isinstance(source, OwnData):
+        return []
+    data = source.load()
+    splits = filter(None, (data.train, data.test, data.validation))
+    return [split.x.source.reader for split in splits if isinstance(split.x, LazyRows)]
+
+
+def lazy_readings(run: Run) -> list[Reading]:
+    """Take apart the lazy Datasets that a program has given, without their arrays and files."""
+    is_given = not any(part.place.startswith("task.data") for part in own_parts(run))
+    return [*map(_read_lazy, lazy_readers(run.task))] if is_given else []
+
+
+@once_per_call
+def _read_lazy(reader: Reader) -> Reading:
+    return read_data(reader, entries=False)
 
 
 def _modules(value: Any) -> Iterator[str]:

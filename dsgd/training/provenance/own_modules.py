@@ -26,6 +26,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, cast
 
 from dsgd.introspection.own_code import code_digest, is_installed_file
+from dsgd.introspection.running_code import source_of_module
 
 if TYPE_CHECKING:
     from importlib.abc import FileLoader
@@ -104,10 +105,13 @@ def package_of(file: str | Path, source: bytes) -> tuple[Path, str]:
     return top, ".".join(folder.relative_to(top.parent).parts) if level else ""
 
 
-def modules_of(name: str, file: str | Path, source: bytes, top: Path | None = None) -> tuple[Module, ...]:
+def modules_of(
+    name: str, file: str | Path, source: bytes, top: Path | None = None, as_they_run: bool = False
+) -> tuple[Module, ...]:
     """Return the user's own modules that module `name` imports, directly or indirectly, sorted by name.
 
     Run none of them. With `top`, from `package_of`, also search the file's project, which may import the file again.
+    They have the bytes of their files, or `as_they_run` those of the modules that are imported already.
     """
     start = Path(file).absolute()
     folders = [start.parent]
@@ -129,6 +133,9 @@ def modules_of(name: str, file: str | Path, source: bytes, top: Path | None = No
         package = importing if path.name == "__init__.py" else importing.rpartition(".")[0]
         wanted = (module for one in _imported(text, package) for module in _along(one, home(one), path.parent))
         for module in (*wanted, *_opened(text, path.parent, start.parent)):
+            if as_they_run:
+                running = source_of_module(module.name, module.file)
+                module = replace(module_of(module.name, module.file, running), named=module.named)
             surely = named and module.named
             known = module.name in found and (found[module.name].named or not surely)
             if not known and ((top and surely) or (module.name != name and Path(module.file) != start)):
@@ -283,10 +290,15 @@ def _is_users(spec: ModuleSpec) -> bool:
 
 def _read(name: str, file: str, source: bytes | None = None) -> Module:
     """Return a module with the current bytes of its file, or with those that dsgd ran, given as `source`."""
-    content = _bytes(file) if source is None else source
-    served = source is None and file.endswith(".py")
-    sha256 = hashlib.sha256(content).hexdigest()
-    return Module(name, file, sha256, content if served else None, code_sha256=code_digest(content))
+    if source is not None:
+        return replace(module_of(name, file, source), source=None)
+    return module_of(name, file, _bytes(file))
+
+
+def module_of(name: str, file: str, content: bytes) -> Module:
+    """Return the module of a file with this content."""
+    source = content if file.endswith(".py") else None
+    return Module(name, file, hashlib.sha256(content).hexdigest(), source, code_sha256=code_digest(content))
 
 
 def _bytes(file: str) -> bytes:

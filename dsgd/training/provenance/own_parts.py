@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.introspection.calls import once_per_call
 from dsgd.introspection.debugging import has_breakpoint
 from dsgd.introspection.digests import Reading, read
 from dsgd.training.provenance.own_modules import ROOMS
@@ -41,11 +42,20 @@ class OwnPart:
 
     def read(self) -> Reading:
         """Take the object apart. Without a digest from before the run, what a run writes to cannot count."""
-        return read(self.value, logs=self.sha256 is not None)
+        return _read(self.value, self.sha256 is not None, True)
+
+    def read_now(self) -> Reading:
+        """Take apart what may have changed since the run was made. The digest has the entries of its tensors."""
+        return _read(self.value, False, self.sha256 is None)
 
     def has_breakpoint(self) -> bool:
         """Return True if a call of the object, or of any of its methods, may start a debugger."""
         return has_breakpoint(self.value, methods=dir(type(self.value)))
+
+
+@once_per_call
+def _read(value: Any, logs: bool, entries: bool) -> Reading:
+    return read(value, logs=logs, entries=entries)
 
 
 def own_parts(run: Run) -> list[OwnPart]:
@@ -106,24 +116,17 @@ def _is_ours(defined: Any) -> bool:
     return str(defined.__module__).partition(".")[0] in OURS
 
 
-def undescribed(run: Run) -> Iterator[str]:
-    """Yield the digests of those parts that the run's description and the user's files do not identify.
-
-    Such a part holds a tensor or a function, hides a field, or reads a variable that the script sets.
-    """
+def own_digests(run: Run) -> Iterator[str]:
+    """Yield the digests of the user's objects. Its file identifies a plug-in's part whose settings show all of it."""
     files = {name for plugin in carried() for name in (plugin.name, *(module.name for module in plugin.imports))}
     for part in own_parts(run):
-        if part.sha256 is not None:
-            continue
         # A function in such a place is a registered graph or rule, whose parameters the topology spells.
         registered = part.place.startswith("topology") and part.place.endswith((".graph", ".weights"))
-        spelled = registered or _is_spelled(part.value)
         defined = part.value if registered else type(part.value)
         home = str(defined.__module__)
-        if spelled and (home in files or home.partition(".")[0] in ROOMS) and "<locals>" not in defined.__qualname__:
-            continue
-        if (reading := part.read()).beyond_files or not spelled:
-            yield reading.sha256
+        is_of_plugin = (home in files or home.partition(".")[0] in ROOMS) and "<locals>" not in defined.__qualname__
+        if not (is_of_plugin and part.sha256 is None and (registered or _is_spelled(part.value))):
+            yield part.read_now().sha256
 
 
 def _is_spelled(value: Any) -> bool:
@@ -153,4 +156,4 @@ def _plain(value: Any) -> Any:
     if isinstance(value, SPELLED):
         return str(value) if isinstance(value, PurePath) else value
     name = getattr(value, "__name__", type(value).__name__).strip("<>")
-    return {"name": name, "sha256": read(value, logs=False).sha256}
+    return {"name": name, "sha256": _read(value, False, True).sha256}

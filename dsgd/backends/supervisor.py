@@ -149,7 +149,7 @@ def supervise(
 
     It also raises what `simulate` raises.
     """
-    if declared(ModelTraits, run.model).original:
+    if terms.remote or declared(ModelTraits, run.model).original:
         check_of(run)  # its numbers go with the run, so that each worker can see that the module has arrived whole
     tracer = Tracer(run, observers, world, keeper)
     is_trained = world is not None and (world.last or world.step == run.steps)

@@ -308,6 +308,16 @@ def test_a_folder_that_is_refused_is_not_uploaded(small):
     assert [*Path().glob("*/*")] == [Path("home/private")]
 
 
+@pytest.mark.parametrize("out", [".", ".."])
+def test_a_sweep_does_not_upload_the_working_directory(small, tmp_path, monkeypatch, out):
+    Path("project/scripts").mkdir(parents=True)
+    monkeypatch.chdir("project/scripts")
+    Path(".env").touch()
+    with pytest.raises(ConfigError, match=r"^out: .* a folder for results alone"):
+        dsgd.sweep(small(), seed=[0, 1], out=out, storage=tmp_path / "shared")
+    assert not (tmp_path / "shared").exists()
+
+
 def test_an_address_as_out_is_refused_with_the_name_of_the_setting(dsgd_command, small):
     for words in (("run", *SMALL), ("equivalence", *SMALL), ("study", "equivalence"), ("report", "a"), ("bench",)):
         status, _, err = dsgd_command(*words, "--out", "s3://bucket/run")

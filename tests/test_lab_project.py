@@ -31,7 +31,7 @@ from tests.helpers.waiting import DEADLINE, until
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 ACTORS, TASKS = "backend.actors=2", "seed=0,1"
 BOTH = pytest.mark.parametrize("workers", [ACTORS, TASKS], ids=["actors", "tasks"])
-SETTINGS = model("WithSettings")
+SETTINGS, SEND = model("WithSettings"), "backend.send=lab/scale.yaml"
 
 
 @pytest.fixture(scope="module")
@@ -53,14 +53,14 @@ def lab(cluster):
     ids=["data in memory", "a file beside the model", "a lazy data set", "a relative task.file"],
 )
 def test_flags_give_the_local_numbers(lab, words):
-    lab.assert_local_numbers(*words)
+    lab.assert_local_numbers(*words, remote=(ACTORS, SEND) if SETTINGS[1] in words else (ACTORS,))
     lab.assert_no_hosts_or_paths()
 
 
 @pytest.mark.parametrize("remote", [(), (ACTORS,)], ids=["tasks", "actors"])
 @pytest.mark.parametrize("job", [("run", TASKS), ("equivalence", "--seeds=2", "--points=1", "--examples=8")], ids=str)
 def test_a_sweep_and_an_equivalence_give_the_local_numbers(lab, job, remote):
-    err = lab.assert_local_numbers(*SETTINGS, *LAZY, *job[1:], command=job[0], remote=remote)
+    err = lab.assert_local_numbers(*SETTINGS, *LAZY, *job[1:], command=job[0], remote=(*remote, SEND))
     assert err.count("sending ") == 1
     assert all(read_summary(folder)["workers"] for folder in lab.run_folders())
 
@@ -74,7 +74,7 @@ def test_a_later_run_of_a_sweep_gets_its_own_file(lab):
 def test_a_stale_copy_of_the_project_is_not_used(lab):
     for host in lab.cluster.workers:
         write_project(lab.folder_on(host), stale=True)
-    lab.assert_local_numbers(*SETTINGS, *LAZY, f"task.root={lab.path}/examples")
+    lab.assert_local_numbers(*SETTINGS, *LAZY, f"task.root={lab.path}/examples", remote=(ACTORS, SEND))
 
 
 def test_a_project_above_the_limit_is_not_sent_and_a_stale_copy_is_rejected(lab):
@@ -99,6 +99,23 @@ def test_a_node_that_has_the_same_project_works_in_it(lab):
     for host in lab.cluster.workers:
         shutil.copytree(lab.folder, lab.folder_on(host))
     lab.assert_local_numbers(*model("WithArray"), *IN_MEMORY)
+
+
+@BOTH
+@pytest.mark.parametrize("read_in", ["a constructor", "an import"])
+def test_the_error_for_a_file_that_is_not_sent_names_the_setting(lab, workers, read_in):
+    if read_in == "an import":
+        with (lab.folder / "lab" / "parts.py").open("a") as file:
+            file.write("open('lab/scale.yaml').close()\n")
+    status, _, err = lab.run(*SETTINGS, *IN_MEMORY, workers)
+    assert status == 1
+    assert re.search(r"on cluster node \d failed: .*scale\.yaml.* backend\.send", err)
+
+
+def test_a_model_that_does_without_a_file_that_is_not_sent_is_refused(lab):
+    script = (lab.folder / "train.py").read_text()
+    (lab.folder / "train.py").write_text(script.replace("Noisy", "WithDefault"))
+    assert re.search(r"another in a worker; .*backend\.send", lab.script().stderr)
 
 
 @BOTH
@@ -147,7 +164,7 @@ def test_a_project_with_a_src_layout_runs_from_a_subfolder(lab):
     script = (lab.folder / "train.py").read_text().replace('Path(__file__).parent / "examples"', '"../examples"')
     (lab.folder / "scripts" / "train.py").write_text(f"import sys; sys.path.append('../src')\n{script}")
     lab.path /= "scripts"
-    done = lab.script()
+    done = lab.script(send="../src/lab/scale.yaml")
     assert done.returncode == 0, done.stderr
     here, there = map(json.loads, done.stdout.splitlines())
     assert there == near(here, rel=1e-9)
@@ -299,5 +316,6 @@ def test_uv_run_works_from_a_subfolder_beside_large_results_and_with_a_long_tmpd
     ray = lab.ray if where == "remote" else ("backend=ray", f"backend.timeout={DEADLINE}")
     words = "--model", "../lab/models.py:WithSettings", "task=table", "task.file=../table.csv", "task.y=label"
     command = uv, "run", "--no-sync", "python", "-m", "dsgd", "run", *SMALL, *words, *ray, ACTORS
+    command += ("backend.send=../lab/scale.yaml",)
     done = lab.head.run(*command, cwd=lab.path / "scripts", env=PATIENT | env)
     assert done.returncode == 0, done.stderr

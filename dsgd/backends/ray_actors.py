@@ -69,8 +69,8 @@ class RayBackend:
     - `carrier`: what carries the messages between GPUs: nccl, gloo, or auto, which tries NCCL for at most `timeout`
       seconds, and takes gloo with a warning if that fails
     - `labels`: Ray's label selector for the nodes of actors and tasks, such as `{ray.io/accelerator-type: A100}`
-    - `send`: true sends the project's source, small configuration files, and the files that the run names to a running
-      cluster. A list of files, folders or patterns adds these, and false sends nothing.
+    - `send`: true sends the project's Python files, and the files that the run names, to a running cluster. A list of
+      files, folders or patterns adds these, such as a YAML file that your code opens. false sends nothing.
     - `runtime_env`: Ray's runtime environment for the workers, such as `{pip: [einops]}`. It can run code, so no
       configuration file may set it, and no folder stores it.
     """

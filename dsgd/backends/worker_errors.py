@@ -14,7 +14,7 @@ from traceback import format_exception
 from typing import Any
 
 from dsgd.backends.data_check import OtherData
-from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, GpuError
+from dsgd.errors import WORKER_SENTENCE, WORKER_TRACEBACK, GpuError, lacks_file
 from dsgd.introspection.user_frames import ADVICE, TRACE, _chain, describe_error, trace_of, version_advice
 
 PORT = r"(?=(\]?:|', )\d)"
@@ -26,9 +26,7 @@ MISSING_MODULE = (
     "the module {module} is missing there; install it on that node, name its package in backend.runtime_env, "
     "or, if it is your own, run the command inside its project"
 )
-MISSING_FILE = (
-    "if the project is sent and the file is not hidden, add it by backend.send; else each node needs its own copy"
-)
+MISSING_FILE = "add a missing file of the project by backend.send, unless it is hidden; else each node needs a copy"
 
 
 def sentence_of(error: BaseException, remote: bool) -> str:
@@ -39,7 +37,9 @@ def sentence_of(error: BaseException, remote: bool) -> str:
     for cause in _chain(error) if remote else ():
         if isinstance(cause, ModuleNotFoundError) and cause.name:
             return MISSING_MODULE.format(module=cause.name)
-        if isinstance(cause, FileNotFoundError):
+        # Libraries such as transformers and Hydra report a missing file by an OSError without a number.
+        has_no_number = isinstance(cause, OSError) and cause.errno is None
+        if lacks_file(cause) or (has_no_number and not isinstance(cause, ConnectionError | TimeoutError)):
             return anonymous(f"{sentence}; {MISSING_FILE}")
     return anonymous(sentence)
 

@@ -1,11 +1,14 @@
 """Which files of a project are sent to a cluster, and which data a worker accepts. No cluster is started."""
 
+import errno
 import json
 import os
 import shutil
 import subprocess
 import sys
+from argparse import Namespace
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -23,10 +26,12 @@ from dsgd.backends.project.shipment import Shipment
 from dsgd.backends.ray_job import JOB_CONFIG
 from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
+from dsgd.backends.worker_errors import sentence_of
 from dsgd.data import from_torch
 
-SENT = ["conf/a.yaml", "lab/keep_local.py", "lab/model.py", "link.py", "pyproject.toml"]
+SENT = ["conf/a.py", "lab/keep_local.py", "lab/model.py", "link.py", "train.py"]
 LEFT = [
+    *("credentials.json", "hf_token.txt", "conf/a.yaml", "pyproject.toml"),
     *(".env", ".hidden/a.py", "env/pyvenv.cfg", "env/a.py", "conda/conda-meta/a.json", "conda/a.py", "weights.npy"),
     *("lab/my_local.py", "secrets.json", "data/labels.json", "runs/notes.txt", "wandb/config.yaml"),
     *("out/config.yaml", "out/metrics.jsonl", "out/inputs/graph.txt", "sweep/run_index/job.json", "sweep/a.json"),
@@ -64,10 +69,9 @@ def project(tmp_path, monkeypatch):
     for name, text in (dict.fromkeys([*SENT, *LEFT, "../outside/a.py"], "") | IGNORED).items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    (root / "large.json").write_bytes(bytes(2**20 + 1))
     (root / "link.py").unlink()
     links = {"link.py": "lab/model.py", "away": "../outside", "away.py": "../outside/a.py", "shown.txt": ".env"}
-    links |= {"circle": ".", "broken.py": "nothing", "told.json": "secrets.json", "kept.yaml": "out/config.yaml"}
+    links |= {"circle": ".", "broken.py": "nothing", "told.py": "lab/my_local.py", "kept.py": "out/config.yaml"}
     links["data/latest"] = "../out/inputs"
     for name, target in links.items():
         (root / name).symlink_to(target)
@@ -103,16 +107,82 @@ def sent(run, send=True, excludes=()):
             True,
             ["data/labels.json"],
         ),
+        ({"root": "circle"}, True, []),
         ({"a": ".env", "b": "away/a.py", "c": "shown.txt", "d": "env/a.py", "root": "away"}, True, []),
-        ({}, ["w*.npy", "data", "[oc]*/*.yaml"], ["weights.npy", "data/labels.json"]),
+        ({}, ["w*.npy", "data", "[oc]*/*.yaml"], ["weights.npy", "data/labels.json", "conf/a.yaml"]),
     ],
-    ids=["by default", "named files", "a named folder", "never", "backend.send"],
+    ids=["by default", "named files", "a named folder", "a link to the project", "never", "backend.send"],
 )
 def test_the_files_that_are_sent(attributes, send, more, capsys):
     assert sent(lazy_run(**attributes), send) == sorted([*SENT, *DATA, *more])
     err = capsys.readouterr().err
     assert f"sending {9 + len(more)} files of {Path.cwd()} to the cluster" in err
     assert "lab/my_local.py" in err.partition("because git ignores them: ")[2]
+
+
+SCRIPT = """
+def documented():
+    "hf_token.txt"
+def with_constant(key="credentials.json"):
+    return "hf_token.txt", key
+def with_global():
+    return ARGUMENTS.width
+def enclosing(arguments):
+    return lambda: arguments.width
+with_closure = enclosing(ARGUMENTS)
+class WithAttribute:
+    key = "credentials.json"
+def with_module():
+    return my_local
+"""
+
+
+def script_code(name, **variables):
+    """Return a function or class of a script, which is pickled with its code and with the variables that it reads."""
+    variables |= {"__name__": "__main__", "ARGUMENTS": Namespace(width=3, key="credentials.json", key_dir="conf")}
+    exec(SCRIPT, variables)
+    return variables[name]
+
+
+@pytest.mark.parametrize("name", ["documented", "with_constant", "with_global", "with_closure", "WithAttribute"])
+def test_code_names_no_file_but_the_arguments_of_a_partial_do(name):
+    code = script_code(name)
+    assert sent(lazy_run(transform=code)) == sorted([*SENT, *DATA])
+    assert sent(lazy_run(transform=partial(code, "conf/a.yaml"))) == sorted([*SENT, *DATA, "conf/a.yaml"])
+
+
+def test_a_module_that_a_script_uses_is_sent_although_git_ignores_it(project, monkeypatch):
+    module = type(sys)("my_local")
+    module.__file__ = str(project / "lab/my_local.py")
+    monkeypatch.setitem(sys.modules, "my_local", module)
+    assert "lab/my_local.py" in sent(lazy_run(transform=script_code("with_module", my_local=module)))
+
+
+def while_missing(error):
+    try:
+        try:
+            Path("missing.yaml").read_text()
+        except FileNotFoundError:
+            raise error from None
+    except type(error):
+        return error
+
+
+@pytest.mark.parametrize(
+    ("error", "names_it"),
+    [
+        (FileNotFoundError("a.yaml not found"), True),
+        (while_missing(ValueError("bad configuration")), True),
+        (OSError("conf does not appear to have a file named config.json"), True),
+        (OSError(errno.ENOSPC, "No space left on device"), False),
+        (TimeoutError("timed out"), False),
+        (KeyError("width"), False),
+    ],
+    ids=repr,
+)
+def test_a_remote_workers_error_for_a_missing_file_names_the_setting(error, names_it):
+    assert ("backend.send" in sentence_of(error, remote=True)) == names_it
+    assert "backend.send" not in sentence_of(error, remote=False)
 
 
 @pytest.mark.parametrize("pattern", [".env", "away", "env", "out", "missing", "../outside/a.py"])
@@ -152,9 +222,9 @@ def test_an_edit_does_not_reach_the_later_runs_of_a_command():
 
 def test_the_gitignore_of_an_enclosing_repository_counts(project):
     (project.parent / ".git").mkdir()
-    (project.parent / ".gitignore").write_text("a.yaml")
+    (project.parent / ".gitignore").write_text("a.py")
     assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
-    (project.parent / ".gitignore").write_text("project/\na.yaml")
+    (project.parent / ".gitignore").write_text("project/\na.py")
     assert sent(lazy_run()) == sorted([*SENT[1:], *DATA])
 
 
@@ -168,9 +238,9 @@ def write(name, text):
 def test_gits_own_ignore_files_count_like_a_gitignore(file, has_git, monkeypatch, capsys):
     if not has_git:
         monkeypatch.setenv("PATH", "")
-    write(file, "conf/\nkeep_local.py\npyproject.toml")
+    write(file, "conf/\nkeep_local.py\ntrain.py")
     assert sent(lazy_run()) == sorted([*SENT[1:-1], *DATA])  # lab/.gitignore overrules them
-    assert "pyproject.toml" in capsys.readouterr().err.partition("because git ignores them: ")[2]
+    assert "train.py" in capsys.readouterr().err.partition("because git ignores them: ")[2]
     assert "conf/a.yaml" in sent(lazy_run(), ["conf"])
 
 
@@ -183,10 +253,10 @@ def test_the_files_that_git_ignores_in_a_worktree_stay_at_home(project):
     git("-C", "../main", "worktree", "add", "--quiet", "../branch")
     Path("../branch/.git").rename(".git")
     git("config", "--global", "core.excludesFile", str(project.parent / "my ignores"))
-    write("../my ignores", "*.yaml\n*.toml")
-    write("../main/.git/info/exclude", "link.py\n!*.toml")
+    write("../my ignores", "a.py\ntrain.py")
+    write("../main/.git/info/exclude", "link.py\n!train.py")
     ignored = git("check-ignore", *SENT).split()
-    assert ignored == ["conf/a.yaml", "link.py"]
+    assert ignored == ["conf/a.py", "link.py"]
     assert sent(lazy_run()) == sorted({*SENT, *DATA} - {*ignored})
 
 
@@ -195,7 +265,11 @@ def test_the_files_that_git_ignores_in_a_worktree_stay_at_home(project):
     [
         (["*.yaml", "/data/labels.json"], {}, ["conf/a.yaml", "data/labels.json"]),
         (["data/"], {}, [*DATA, "data/labels.json"]),
-        ([], {".rayignore": "\ufeff*.json\r\n# a comment\r\nconf\r\n"}, ["conf/a.yaml", "data/labels.json"]),
+        (
+            [],
+            {".rayignore": "\ufeff*.json\r\n# a comment\r\nconf\r\n"},
+            ["conf/a.yaml", "conf/a.py", "data/labels.json"],
+        ),
         ([], {"lab/.rayignore": "/model.py\n*.yaml"}, ["lab/model.py", "link.py"]),
         (["*.yaml"], {"conf/.rayignore": "!a.yaml"}, ["conf/a.yaml"]),
     ],
@@ -204,7 +278,7 @@ def test_what_is_excluded_for_ray_is_not_sent_even_if_it_is_named(excludes, file
     for name, text in files.items():
         write(name, text)
     run = lazy_run(root="data", settings="conf/a.yaml")
-    assert sent(run, ["lab/k*"], excludes) == sorted({*SENT, *DATA, "data/labels.json"} - {*withheld})
+    assert sent(run, ["lab/k*"], excludes) == sorted({*SENT, *DATA, "data/labels.json", "conf/a.yaml"} - {*withheld})
     with pytest.raises(BackendError, match=r"^backend\.send: .* excluded"):
         sent(run, withheld[:1], excludes)
 
@@ -232,7 +306,7 @@ def test_a_relative_path_that_cannot_be_sent_gets_a_note(capsys):
 )
 def test_a_node_works_at_the_drivers_path_only_if_that_has_the_same_project(project, monkeypatch, node_has):
     is_stale = node_has not in ("the folder itself", "an equal copy")
-    files, copy = Shipment(True), project.parent / "ray"
+    files, copy = Shipment(["conf"]), project.parent / "ray"
     files.add([lazy_run()])
     with ZipFile(files.archive) as archive:
         archive.extractall(copy)

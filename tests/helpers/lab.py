@@ -56,6 +56,11 @@ class WithArray(Plain):
         return float(np.load("scale.npy")) * self.layers(x)
 
 
+class WithDefault(Plain):
+    def forward(self, x):
+        return (2 if os.path.exists("lab/scale.yaml") else 1) * self.layers(x)
+
+
 class Noisy(WithSettings):
     def __init__(self):
         super().__init__()
@@ -244,11 +249,11 @@ class Lab:
 
 def check_script(lab):
     """The script imports its package, whose model reads a file beside it, and its data set has absolute paths."""
-    done = lab.script()
+    done = lab.script(send="lab/scale.yaml")
     assert done.returncode == 0, done.stderr
     here, there = map(json.loads, done.stdout.splitlines())
     assert there == near(here, rel=1e-9)
-    assert f"sending 87 files of {lab.path} to the cluster" in done.stderr
+    assert f"sending 86 files of {lab.path} to the cluster" in done.stderr
     said = [line for line in done.stderr.splitlines() if line.startswith("worker ")]
     assert {line[:20] for line in said if "printed" in line} == {"worker 0: printed in", "worker 1: printed in"}
     assert all(any(word in line for line in said) for word in ("written by C", "UserWarning: warned", "logged"))

@@ -23,6 +23,7 @@ from dsgd.training.run import Run
 from dsgd.training.task import brings_examples
 
 LONGEST_PATH = 1024
+CODE = (type, FunctionType, ModuleType)
 OUTPUTS = re.compile(
     r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|path|folder|root|$)", re.I
 )
@@ -41,12 +42,16 @@ class References:
 def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> References:
     """Return what these runs and the loaded plug-ins refer to, except by absolute paths outside the folder `root`.
 
+    Only settings and attributes name files. Code does not: a function's constants, or a variable that it reads, such as
+    a script's parsed arguments, may name files that the run never opens.
+
     The data sets of the `known` readers are left out, and new readers are added there.
     """
-    walk = _create_walk(known)
+    walk, code_walk = _create_walk(known, enters_code=False), _create_walk(set(), enters_code=True)
     walk.dump((carried(), runs))
-    found = walk.found
-    found.has_code |= bool(carried())
+    code_walk.dump([*walk.skipped_code.values()])
+    found = References(folders=walk.found.folders, code=code_walk.found.code)
+    found.has_code = code_walk.found.has_code or bool(carried())
     found.files.update(str(path) for run in runs for path in run.inputs())
     for text in walk.texts:
         if os.path.isabs(text) and not text.startswith(root):
@@ -57,26 +62,31 @@ def references_of(runs: Sequence[Run], root: str, known: set[Reader]) -> Referen
     return found
 
 
-def _create_walk(known: set[Reader]) -> Any:
+def _create_walk(known: set[Reader], enters_code: bool) -> Any:
     """Return a walk on top of Ray's cloudpickle, which is imported here so that this module needs no Ray."""
     cloud_pickler = import_module("ray.cloudpickle").CloudPickler
-    return type("CloudWalk", (_Walk, cloud_pickler), {})(known)
+    return type("CloudWalk", (_Walk, cloud_pickler), {})(known, enters_code)
 
 
 class _Walk:
     """A mixin for a pickler that writes nothing, and notes what it meets."""
 
-    def __init__(self, known: set[Reader]) -> None:
+    def __init__(self, known: set[Reader], enters_code: bool) -> None:
         super().__init__(SimpleNamespace(write=lambda data: None))  # type: ignore[call-arg]  # the pickler's
-        self.known = known
+        self.known, self.enters_code = known, enters_code
+        self.skipped_code: dict[int, object] = {}  # by id
         self.found = References()
         self.texts: set[str] = set()
 
-    def persistent_id(self, value: object) -> None:
+    def persistent_id(self, value: object) -> int | None:
         if isinstance(value, PurePath):
             self.texts.add(str(value))
         elif isinstance(value, str):
             self._note_text(value)
+        elif isinstance(value, CODE) and not self.enters_code:
+            self.skipped_code[id(value)] = value
+            return id(value)  # pickle does not enter a value that has an id
+        return None
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, np.ndarray) and value.dtype.kind == "U":

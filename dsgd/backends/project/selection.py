@@ -17,8 +17,6 @@ from dsgd.storage.run_index import INDEX
 from dsgd.training.provenance.own_parts import OURS
 
 ROOT_MARKERS = (".git", "pyproject.toml")
-CONFIGURATIONS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".gin", ".txt")
-SMALL_BYTES = 2**20  # of a configuration file
 ENVIRONMENTS = ("site-packages", "dist-packages", "node_modules", "__pycache__")
 ENVIRONMENT_MARKERS = ("pyvenv.cfg", "conda-meta")
 RESULTS = ("runs", "wandb", "mlruns", "lightning_logs")
@@ -75,9 +73,9 @@ class Selection:
         self._top = next((folder for folder in (root, *root.parents) if (folder / ".git").exists()), root)
 
     def sources(self) -> Iterator[str]:
-        """Yield the Python files and small configuration files that git does not ignore."""
+        """Yield the Python files that git does not ignore."""
         for path in self._walk(self.root, skips_ignored=True):
-            if _is_source(path):
+            if path.suffix == ".py":
                 yield self._name(path)
 
     def named(self, given: str) -> Iterator[str]:
@@ -109,7 +107,7 @@ class Selection:
             if self.is_barred(path) or (path.is_symlink() and self.is_result(path)):
                 continue
             if skips_ignored and (self._is_ignored(path) or self._links_to_ignored(path)):
-                if path.is_file() and _is_source(path):
+                if path.is_file() and path.suffix == ".py":
                     self.ignored.append(self._name(path))
                 continue
             if path.is_file() and os.access(path, os.R_OK):
@@ -172,10 +170,6 @@ class Selection:
                 lines = [line for line in lines if not GitIgnoreSpec.from_lines([line]).match_file(project)]
             self._patterns[folder] = GitIgnoreSpec.from_lines(lines)
         return self._patterns[folder]
-
-
-def _is_source(file: Path) -> bool:
-    return file.suffix == ".py" or (file.suffix in CONFIGURATIONS and file.stat().st_size <= SMALL_BYTES)
 
 
 def _read_patterns(file: Path) -> list[str]:

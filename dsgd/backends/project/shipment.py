@@ -116,7 +116,7 @@ class Shipment:
         if found.has_code and not self._has_sources:
             yield from selection.sources()
         # A data set whose folder is the project's names its files by more than that.
-        folders = (folder for folder in found.folders if not self._cwd.is_relative_to(os.path.abspath(folder)))
+        folders = (folder for folder in found.folders if not self._cwd.is_relative_to(os.path.realpath(folder)))
         withheld = []
         for path in chain(found.code, folders, found.files):
             yield from selection.named(path)

@@ -159,4 +159,5 @@ def test_rule_8_no_secret_of_the_environment_is_recorded(dsgd_command, tmp_path,
     assert SECRET not in found
     environment = json.loads((tmp_path / "run" / "env.json").read_text())
     assert getpass.getuser() not in environment.values()
-    assert environment.keys() == {"format", "python", "platform", "cpus", "threads", "device", "versions", "git"}
+    machine = {"python", "platform", "cpus", "threads", "device"}
+    assert environment.keys() == {"format", *machine, "versions", "git", "project"}

@@ -6,6 +6,7 @@ import os
 import platform
 import subprocess
 import sys
+from collections.abc import Iterable, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ from dsgd._version import __version__
 from dsgd.ensemble.threads import usable_cores
 
 RECORDED_VERSIONS = ("dsgd", "torch", "numpy", "networkx", "scipy", "numba", "ray")
+NO_COMMIT = "not recorded"
+NO_CODE = ("events.jsonl", "run_index", "pyvenv.cfg")  # mark a run, a sweep and a virtual environment
 
 
 def environment(device: str = "auto") -> dict[str, Any]:
@@ -39,14 +42,32 @@ def versions() -> dict[str, str | None]:
 def git_commit() -> str | None:
     """Return the commit of dsgd's source checkout, with `-dirty` if it was changed; None without a checkout."""
     root = checkout()
-    if root is None:
-        return None
-    git = ["git", "--no-optional-locks", "-C", str(root)]  # `describe --dirty` would rewrite the user's index
-    head = _answered([*git, "rev-parse", "HEAD"])
-    changed = _answered([*git, "status", "--porcelain", "--untracked-files=no"])
+    return commit_of(root) if root else None
+
+
+def commit_of(folder: Path = Path()) -> str | None:
+    """Return the commit of the repository around a folder, with `-dirty` if it was edited; None without a commit."""
+    git = ["git", "--no-optional-locks", "-C", str(folder)]  # `describe --dirty` would rewrite the user's index
+    head = _answered([*git, "rev-parse", "--show-toplevel", "HEAD"])
+    changed = _answered([*git, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"])
     if head is None or changed is None:
         return None
-    return f"{head}-dirty" if changed else head
+    top, _, commit = head.rpartition("\n")
+    for entry in filter(None, changed.split("\0")):
+        status, _, name = entry.lstrip().partition(" ")
+        if status == "??" and not name.endswith((".py", ".ipynb")):
+            continue
+        if not any(
+            os.path.exists(top / parent / file) for parent in Path(name.lstrip()).parents[:-1] for file in NO_CODE
+        ):
+            return f"{commit}-dirty"
+    return commit
+
+
+def project_in(environments: Iterable[Mapping[str, Any]]) -> str:
+    """Name the commits of the user's project that runs have recorded."""
+    commits = dict.fromkeys(str(one.get("project") or NO_COMMIT) for one in environments)
+    return "; ".join(commits).replace("-dirty", " with uncommitted edits") or NO_COMMIT
 
 
 def git_ignore_files(top: Path) -> list[Path]:

@@ -86,6 +86,7 @@ class RunFolder:
         attackers: Sequence[int] = (),
         digests: Mapping[str, str] | None = None,
         local_steps: int | None = None,
+        project: str | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -102,6 +103,7 @@ class RunFolder:
             attackers: The run's attackers, of which the configuration may have only the number.
             digests: Those of the working directory and of the data, for a resume.
             local_steps: The steps of a round, which the configuration of a run with `local_epochs` lacks.
+            project: The commit of the user's project.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -112,7 +114,10 @@ class RunFolder:
         plain = jsonable(dict(config))
         names = given_names(plain, files)
         texts = {
-            "env.json": to_json({"format": FORMAT, **(computed_on or environment(device))}, indent=2) + "\n",
+            "env.json": to_json(
+                {"format": FORMAT, **(computed_on or environment(device)), "project": project}, indent=2
+            )
+            + "\n",
             METRICS: "",
             EVENTS: "",
             **({IDENTITY: to_json(identity, indent=2) + "\n"} if identity else {}),

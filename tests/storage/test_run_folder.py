@@ -164,7 +164,7 @@ def test_the_recorded_machine_holds_no_variable_no_path_and_no_host(folder, monk
     text = json.dumps(environment)
     assert "hunter2" not in text
     assert "/" not in text
-    assert run_folder.read_environment(folder.path).keys() == {"format", *environment}
+    assert run_folder.read_environment(folder.path).keys() == {"format", "project", *environment}
 
 
 def test_the_commit_is_recorded_and_the_user_s_index_left_alone(tmp_path, monkeypatch):

@@ -55,6 +55,7 @@ class Comparison:
     selections: Sequence[Selection] = ()
     swept: Mapping[str, Sequence[Any]] = field(default_factory=dict)
     titles: Mapping[Path, str] = field(default_factory=dict)
+    versions: Mapping[str, str] = field(default_factory=dict)
 
     @cached_property
     def derived(self) -> list[dict[str, Any]]:
@@ -86,7 +87,7 @@ class Comparison:
         differing = dict(self.swept)
         for name, values in self.settings.items():
             if not (self.swept and is_opaque(name)):
-                differing[heading(name, name)] = without_digests(name, values)
+                differing[heading(name, name)] = without_digests(name, values, self.versions)
         names = [self.titles.get(record.path) or record.name for record in self.records]
         settings = [("run", names), ("ended", ends), *differing.items()]
         if any(self.symptoms):
@@ -167,7 +168,8 @@ class Overview:
 
     `details` has a sentence and blocks of text for each row of `runs`. `best` has the row and column of each bold cell
     of `means`, and `exported` has the means with all digits. `costs` are the figures over bytes and simulated seconds,
-    and `geometry` has the landscapes and spectra. `tuning` has the scores of the folder's tuning.
+    and `geometry` has the landscapes and spectra. `tuning` has the scores of the folder's tuning, and `setup` says what
+    was trained.
     """
 
     runs: Table
@@ -180,6 +182,7 @@ class Overview:
     costs: list[Figure] = field(default_factory=list)
     geometry: list[Figure] = field(default_factory=list)
     tuning: Table | None = None
+    setup: Table | None = None
 
 
 def comparison(
@@ -188,16 +191,19 @@ def comparison(
     selections: Sequence[Selection] = (),
     swept: Mapping[str, Sequence[Any]] | None = None,
     titles: Mapping[Path, str] | None = None,
+    versions: Mapping[str, str] | None = None,
 ) -> Comparison:
     """Compare runs. Each is labelled by its differing settings, or else by its folder."""
     differing, same = differences([record.config for record in records])
     configs = [record.config for record in records]
     telling = with_named_parts(with_whole_lists(of_the_run(differing), configs), configs)
-    swept, titles = swept or {}, titles or {}
-    telling = dict(swept) or {heading(name, name): without_digests(name, one) for name, one in telling.items()}
+    swept, titles, versions = swept or {}, titles or {}, versions or {}
+    telling = dict(swept) or {
+        heading(name, name): without_digests(name, one, versions) for name, one in telling.items()
+    }
     labels = [one_line(label) for label in _labels(records, telling, titles)]
     curves = _curves(records, labels, telling)
-    return Comparison(records, labels, differing, same, curves, networks, selections, swept, titles)
+    return Comparison(records, labels, differing, same, curves, networks, selections, swept, titles, versions)
 
 
 def _curves(

@@ -110,15 +110,17 @@ def heading(name: str, path: str) -> str:
     return f"{path.removesuffix('sha256').rstrip('._')} variant" if path.endswith("sha256") else name
 
 
-def without_digests(path: str, values: Sequence[Any]) -> list[Any]:
-    """Number a setting's digests or matrices as the runs come: `24 edges 380f1b2d` becomes `24 edges #1`."""
+def without_digests(path: str, values: Sequence[Any], versions: Mapping[str, str]) -> list[Any]:
+    """Replace digests by their `versions`, or number them as the runs come: `Net (current)`, `24 edges #1`."""
     numbers: dict[str, int] = {}
 
     def number(text: str) -> str:
+        if version := versions.get(text.strip("(")[:DIGITS]):
+            return version if is_opaque(path) else f"({version})"
         return f"#{numbers.setdefault(text, len(numbers) + 1)}"
 
     if is_opaque(path):
-        return [value and number(repr(value)) for value in values]
+        return [value and number(str(value)) for value in values]
     if path not in (GRAPH, "model.name", "plugins"):
         return [*values]
     return [DIGEST.sub(lambda match: number(match[0]), value) if isinstance(value, str) else value for value in values]

@@ -20,6 +20,7 @@ from dsgd.reports.part_names import AGGREGATION, compressor_in, named_in
 from dsgd.reports.roster import Roster, listed, recorded_roster
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import AT_BEST, Selection, reported_columns, selection_notes
+from dsgd.storage.host import project_in
 from dsgd.storage.node_file import NodeData, read_node_data
 from dsgd.storage.run_folder import TRACEBACK, to_json
 from dsgd.storage.run_record import flat
@@ -322,7 +323,8 @@ def facts(record: Record) -> list[tuple[str, str]]:
         "machine": f"{machine.get('platform', 'unknown')}, {machine.get('cpus', '?')} CPUs",
         "device": f"{machine.get('device', 'unknown')}, {machine.get('threads', '?')} threads",
         "versions": ", ".join(f"{name} {version or 'unknown'}" for name, version in known) or "unknown",
-        "commit": machine.get("git") or "unknown, not run from a checkout",
+        "project commit": project_in([machine]),
+        "dsgd commit": machine.get("git"),
         "data": f"SHA-256 {record.summary['data_sha256']}" if "data_sha256" in record.summary else "",
         "folder": str(record.path),
     }

@@ -156,7 +156,8 @@ def facts(summary: Summary) -> list[tuple[str, str]]:
         ("runs", f"{_runs(summary)}; training took {duration(summary['run_seconds'])} in total"),
         ("time", f"{duration(summary['seconds'])}: {_trained(summary['trained'], summary['runs'])}"),
         ("versions", versions),
-        ("commit", summary["git"] or "unknown, not run from a checkout"),
+        ("project commit", summary.get("project", "not recorded")),
+        ("dsgd commit", summary["git"] or "unknown, not run from a checkout"),
         ("machine", f"{machine['platform']}, {machine['cpus']} CPUs, device {machine['device']}"),
     ]
 

@@ -353,6 +353,7 @@ def _summary(job: StudyJob, report: Report, setting: str, folders: set[Path]) ->
             "seed": job.settings.seed,
             "versions": host.versions(),
             "git": host.git_commit(),
+            "project": host.project_in(map(run_folder.read_environment, sorted(folders))),
             "question": job.study.question,
             "answer": report.answer,
             "setting": setting,

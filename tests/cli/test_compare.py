@@ -183,7 +183,7 @@ def test_runs_of_a_sweep_are_drawn_as_means_over_seeds(dsgd_command, runs):
     status, out, _ = dsgd_command("compare", "sweep", "--out", "sweep.html")
     assert (status, out.split()[:2]) == (0, ["graph", "consensus"])
     page = (runs / "sweep.html").read_text().replace("\u00a0", " ")
-    assert re.findall('data-name="(.*?)"', page)[:2] == ["Final values", "Training curves"]
+    assert re.findall('data-name="(.*?)"', page)[:3] == ["Setup", "Final values", "Training curves"]
     assert "6 runs compared" in page
     assert "Means over seeds. Thin lines are single runs." in page
     folders = sorted((runs / "sweep" / "runs").iterdir())

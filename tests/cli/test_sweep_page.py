@@ -39,7 +39,7 @@ def test_the_page_has_means_curves_costs_and_runs_in_this_order(swept, dsgd_comm
     assert dsgd_command("report", swept, "--out", "a.html", "--csv", "csv", "--network", "wan")[0] == 0
     names, text = read("a.html")
     costs = ["Test accuracy over bytes", "Test accuracy over seconds"]
-    assert names == ["Final values", "Training curves", *costs, "Runs"]
+    assert names == ["Setup", "Final values", "Training curves", *costs, "Runs"]
     assert "smaller measure_every" in text
     found, means, runs = dsgd.load_runs(swept), rows_in("csv/final-values.csv"), rows_in("csv/runs.csv")
     assert (len(means), len({row["run"] for row in runs}), runs[0]["run"]) == (6, 12, "alpha=1 graph=ring seed=0")
@@ -56,7 +56,7 @@ def test_unfinished_runs_are_drawn_but_not_averaged(swept, dsgd_command, unfinis
         file.unlink()
     assert dsgd_command("report", "live")[0] == 0
     names, text = read("live/report.html")
-    assert (names[0], "(1 run)" in text, "Unfinished runs" in text) == (first, unfinished == 1, True)
+    assert (names[1], "(1 run)" in text, "Unfinished runs" in text) == (first, unfinished == 1, True)
     assert dsgd_command("report", "live", "--network", "wan")[0] == 0
 
 

@@ -12,6 +12,7 @@ from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
 from dsgd.study.analysis.loading import Reading, count_states, indexed_runs, results_of, run_labels
 from dsgd.study.analysis.selections import recorded_selection
+from dsgd.study.analysis.stored_names import versions_in
 from dsgd.study.run_store import State, holds_runs
 from dsgd.targets import SECONDS
 
@@ -48,7 +49,7 @@ def compared(
     outputs.check()
     records = comparable_records([record_of(folder, network) for folder in folders])
     networks, selections = [*map(network_in, records)], [*map(recorded_selection, records)]
-    found = comparison(records, networks, selections, _swept_names(records), run_labels(folders))
+    found = comparison(records, networks, selections, _swept_names(records), run_labels(folders), versions_in(folders))
     means = None
     if all(map(holds_runs, given)):
         means = table_of_means(finished := finished_runs(reading := Reading(given, replaced), network))

@@ -10,6 +10,7 @@ import re
 import shlex
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
 from dsgd.storage.files import json_in
+from dsgd.storage.host import project_in
 from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
@@ -30,6 +32,7 @@ from dsgd.storage.run_folder import (
     has_config,
     has_summary,
     read_config,
+    read_environment,
     read_history,
     read_summary,
     steps_of,
@@ -108,6 +111,9 @@ def _folders(folder: Path, depth: int) -> Iterator[Path]:
 def facts(folder: Path) -> Facts:
     """Return the status of a folder, with a warning for each damaged array file of its finished runs."""
     found = _status(folder)
+    with suppress(OSError, ValueError):  # a damaged env.json hides no result
+        runs = [folder, *(run.path for run in listed_runs(folder, read_requests(folder)[0]) if not run.replaced)]
+        found["project_commit"] = project_in(map(read_environment, filter(has_config, runs)))
     for run in finished_runs(folder):
         for file, message in damaged_files(run).items():
             found.setdefault("warnings", []).append(message)

@@ -16,6 +16,7 @@ from dsgd.quantities import BEST, LISTING_COLUMNS
 from dsgd.recording.stored.opening import assignment_warnings
 from dsgd.reports.part_names import named_in
 from dsgd.reports.selection import AT_BEST, Selection, is_derived, reported_columns, selection_notes
+from dsgd.storage.host import NO_COMMIT
 from dsgd.study.analysis.loading import run_labels
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.training.settings.problems import ConfigError, one_line
@@ -42,7 +43,9 @@ def show_folder(folder: Path, as_json: bool) -> None:
     if found["kind"] == "run" and (doubts := assignment_warnings(folder)):
         found["warnings"] = [*found.get("warnings", ()), *doubts]
     output.say(*(f"warning: {one_line(text)}" for text in found.get("warnings", ())))
-    text = "\n\n".join(part for part in (_shown(found), *_onward(found)) if part)
+    recorded = found.get("project_commit", NO_COMMIT)
+    commit = "" if recorded == NO_COMMIT else f"project commit: {one_line(recorded)}"
+    text = "\n\n".join(part for part in (_shown(found), commit, *_onward(found)) if part)
     output.show(found, text, as_json)
 
 
@@ -162,7 +165,7 @@ def _of_run(found: Facts) -> str:
         "dropped",
     )
     head |= {name: found[name] for name in told if name in found}
-    asked = {name: _spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
+    asked = {name: spelled(found["config"][name]) for name in ASKED if name in found.get("config", {})}
     asked |= _surroundings(found.get("config", {}))
     measured = {name: value for name, value in _metrics(found).items() if not isinstance(value, list | dict)}
     derived = {name: value for name, value in measured.items() if is_derived(name)}
@@ -183,10 +186,10 @@ def _surroundings(config: Mapping[str, Any]) -> dict[str, str]:
     return found
 
 
-def _spelled(part: Any) -> str:
+def spelled(part: Any) -> str:
     """Format a part of a configuration on one line: its name and parameters, inner parts by name alone."""
     if not isinstance(part, dict):
-        return output.cell(part)
+        return _brief(part)
     knobs = {name: value for name, value in part.items() if name not in ("name", "sha256") and value is not None}
     words = (f"{name}={_brief(value)}" for name, value in knobs.items())
     return " ".join([*([str(part["name"])] if "name" in part else []), *words])

@@ -11,19 +11,26 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
+from dsgd.cli.results.runs import spelled
 from dsgd.diagnosis import count_symptoms
 from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, main_columns, number_in
+from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
 from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.measurements import AUTO, axis_of, means_caption
 from dsgd.reports.pages import Table
 from dsgd.reports.paper import draw_for_page
+from dsgd.reports.part_names import is_opaque, named_in
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.reports.seconds import BYTES, end_far_apart
 from dsgd.reports.selection import selection_notes
+from dsgd.reports.settings import differences, of_the_run
 from dsgd.statistics import FEW_SEEDS
-from dsgd.study.analysis.arms import arms_of, value_text
+from dsgd.storage.host import project_in
+from dsgd.storage.later_settings import LENGTHS
+from dsgd.storage.run_record import Record, flat
+from dsgd.study.analysis.arms import SEED, Arms, arms_of, value_text
 from dsgd.study.analysis.first_seeds import lowest_seeds
 from dsgd.study.analysis.loading import run_label
 from dsgd.study.analysis.networks import without_networks
@@ -43,6 +50,7 @@ if TYPE_CHECKING:
 
 MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first
+SETUP = ("model", "task", "topology", "optimizer", "learning_rate", "algorithm", "gradient", "batch_size", *LENGTHS)
 LONGEST_LINE = 120  # characters of a single run's evaluations that fit beside each other
 
 
@@ -83,6 +91,8 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     """Return the contents of the page. The table has the `finished` runs; the figures have all `started` ones."""
     metrics = metrics_of(started)
     page = _single_runs(reading, started, metrics, finished._reported(metrics))
+    if started:
+        page.setup = _setup([reading.records[started._recorded[key][0]] for key in started], arms_of(started))
     _add_means(page, finished, metrics)
     if len(reading.folders) == 1:
         page.tuning = tuning_table(reading.folders[0][0])
@@ -96,6 +106,35 @@ def overview(reading: Reading, finished: Results, started: Results) -> Overview:
     page.figures = plotter.training_figures(curves[1:], x)
     page.costs = plotter.cost_figures()
     return page
+
+
+def _setup(records: Sequence[Record], arms: Arms) -> Table:
+    """Return a row for each value of the main settings, and of all others that differ. `arms` has the same runs."""
+    configs = [record.config for record in comparable_records(records)]
+    differing = {path.partition(".")[0] for path in of_the_run(differences(configs)[0])} - {SEED, "plugins"}
+    rows = []
+    for name in dict.fromkeys([*SETUP, *named_in(configs[0]), *sorted(differing)]):
+        groups: dict[str, list[int]] = {}
+        for run, config in enumerate(configs):
+            groups.setdefault(repr(config.get(name)), []).append(run)
+        for runs in groups.values():
+            if isinstance(value := configs[runs[0]].get(name), dict):
+                value = {k.removesuffix(".name"): v for k, v in flat(value).items() if not is_opaque(f"{name}.{k}")}
+            if value is not None:
+                rows.append(({"task": "data", "topology": "graph"}.get(name, name), spelled(value), _named(runs, arms)))
+    rows.append(("project commit", project_in(record.environment for record in records), ""))
+    return Table("Setup", ("setting", "value", "runs"), rows)
+
+
+def _named(runs: Sequence[int], arms: Arms) -> str:
+    """Name some runs by the first setting that selects exactly them, or else count them."""
+    if len(runs) == len(arms.keys):
+        return "all"
+    for name in sorted(arms.names, key=lambda name: name == SEED):
+        own = {value: group for (value,), group in arms.groups([name]).items() if not {*group}.isdisjoint(runs)}
+        if None not in own and sum(map(len, own.values())) == len(runs):
+            return f"{name} = {', '.join(map(value_text, own))}"
+    return f"{len(runs)} of {len(arms.keys)}"
 
 
 def _add_means(page: Overview, finished: Results, metrics: Sequence[str]) -> None:

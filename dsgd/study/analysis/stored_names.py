@@ -10,9 +10,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass
 from itertools import chain
+from pathlib import Path
 from typing import Any
 
 from dsgd.quantities import number_in
+from dsgd.reports.code_labels import version_labels
 from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_index import Entry
@@ -27,7 +29,7 @@ from dsgd.study.analysis.keys import (
     setting_name,
     settings_of,
 )
-from dsgd.study.run_store import EQUIVALENCE, StoredRun
+from dsgd.study.run_store import EQUIVALENCE, StoredRun, read_requests
 
 Columns = dict[str, list[Any]]  # settings with a value for each run
 
@@ -82,7 +84,7 @@ def named_keys(keys: Sequence[Key], runs: Sequence[StoredRun]) -> list[Key]:
     """Return the keys of the runs' recorded settings with the names of their sweeps, and without digests."""
     if not keys:
         return []
-    recorded = _recorded_settings(keys)
+    recorded = _recorded_settings(keys, runs)
     preferred = {*chain.from_iterable(run.request.named for run in runs)}
     swept = _swept(keys, runs, recorded.columns, preferred)
     keys, swept = _without_ambiguous_names(keys, swept)
@@ -141,13 +143,22 @@ def _position(run: StoredRun) -> list[tuple[str, int]]:
     return [(RUN, names.index(run.entry.key.get(RUN)))]
 
 
-def _recorded_settings(keys: Sequence[Key]) -> _Recorded:
+def versions_in(paths: Iterable[Path]) -> dict[str, str]:
+    """Return the `version_labels` of the runs' folder; none for several folders, whose requests have no order."""
+    folders = {path.resolve().parent.parent for path in paths}
+    requests = read_requests(folders.pop())[0] if len(folders) == 1 else []
+    return version_labels([entry.config for entry in request.entries] for request in requests)
+
+
+def _recorded_settings(keys: Sequence[Key], runs: Sequence[StoredRun]) -> _Recorded:
     paths = dict(keys[0].paths)
+    has_code = any(path.endswith(("sha256", "plugins")) for path in paths.values())
+    versions = versions_in(run.path for run in runs) if has_code else {}
     released = _columns([dict(key.shown) for key in keys])
     columns = {}
     for name, values in released.items():
         path = paths.get(name, name)
-        columns[heading(name, path)] = without_digests(path, values)
+        columns[heading(name, path)] = without_digests(path, values, versions)
     return _Recorded(columns, released, has_objects=any(map(is_opaque, paths.values())))
 
 

@@ -16,7 +16,7 @@ from dsgd.reports.math_labels import markup_in, relabelled
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
-from dsgd.storage.later_settings import DEFAULT_LR
+from dsgd.storage.later_settings import DEFAULT_LR, LENGTHS
 from dsgd.study.analysis.arms import (
     RATES,
     SEED,
@@ -466,10 +466,15 @@ def _compared(grid: _Grid, layout: Layout) -> tuple[str, list[list[Place]]]:
     if bold not in ("column", "row", *names):
         raise bad_value("bold", bold, f"one of {', '.join(['column', 'row', *names])}")
     varying = {"column": grid.rows, "row": grid.columns}.get(bold, [bold, *grid.arms.following])
+    # A longer run would win by its length, unless the length is part of a method, or the user compares lengths.
+    exempt = {bold, *grid.arms.following, *grid.over, *listed(layout.rows), *listed(layout.columns)}
+    lengths = [name for name in LENGTHS if name in grid.arms.names and name not in exempt]
+    equal = [name for name in names if name not in varying] + lengths
     groups: dict[Values, list[Place]] = {}
     for place, runs in grid.cells.items():
-        groups.setdefault(grid.arms.values(runs[0], (name for name in names if name not in varying)), []).append(place)
-    said = f"mean of each {bold}" if bold in ("column", "row") else f"{bold}, all else being equal"
+        groups.setdefault(grid.arms.values(runs[0], equal), []).append(place)
+    among = " among runs of equal length" if lengths else ""
+    said = f"mean of each {bold}{among}" if bold in ("column", "row") else f"{bold}, all else being equal"
     return said, [*groups.values()]
 
 
@@ -497,6 +502,8 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
     """Say what the numbers are, and explain the marks that the table has."""
     over = [name for name in grid.over if name in grid.arms.names]
     runs = f"{grid.usual} seeds" if over == [SEED] else f"{grid.usual} runs"
+    if any(len(some) != grid.usual for some in grid.cells.values()):
+        runs += " unless a cell gives another number"
     if layout.is_list:
         notes = [f"Means over runs{SAID[layout.spread]}. Diverged runs do not count."]
     elif all(len(some) == 1 for some in grid.cells.values()):

@@ -37,7 +37,7 @@ def version_labels(requests: Iterable[Sequence[Mapping[str, Any]]]) -> dict[str,
         pairs = {pair for config in configs for pair in _digests(config)}
         for name in {name for name, _ in pairs}:
             history[name].append({digest[:SHORT] for other, digest in pairs if other == name})
-    labels = {}
+    labels: dict[str, str] = {}
     for requested in history.values():
         current, known = requested[-1], dict.fromkeys(chain.from_iterable(map(sorted, requested)))
         # Objects that one request has side by side are no versions of each other.

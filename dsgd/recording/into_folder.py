@@ -82,14 +82,16 @@ def train_into(
             require(opened, Purpose.SHOW)
             warn_of_missing(restore_files(path, lambda: run))
             return with_network(_result(opened), path, run)
-        _, error = resume_run(Config(name_like(path.name), run, backend, keeping), opened, listeners)
+        summary, error = resume_run(Config(name_like(path.name), run, backend, keeping), opened, listeners)
     else:
         refuse_taken(path, ", or continue its run by resume=True" if has_config(path) else "")
         rehearse(run)
-        _, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)
+        summary, error = record(Config(name_like(path.name), run, backend, keeping), path, listeners)
     if isinstance(error, Diverged):  # the backend lacks the evaluations from before a checkpoint
         first = error.history[0]["step"] if error.history else error.step + 1
-        error.history[:0] = [row for row in read_history(path) if row["step"] < first and "diverged" not in row]
+        error.history[:0] = [
+            row for row in read_history(summary["run_dir"]) if row["step"] < first and "diverged" not in row
+        ]
     if error is not None:
         raise error
     return _result(OpenRun(Evidence(path), run))

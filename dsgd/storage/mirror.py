@@ -159,6 +159,16 @@ class Mirror:
             name for name, own in manifests.items() if not (own in names or (self.folder / own).exists())
         )
 
+    def remove(self, path: Path) -> None:
+        """Delete the stored copy of a file or a folder."""
+        if not self.owner:
+            self._claim()
+        self.check_owner()
+        names = self.storage.names(self.name_of(path))
+        self.storage.remove(names)
+        for name in names:
+            self._uploaded.pop(name, None)
+
     def copy_shards(self, source: Path, target: Path) -> None:
         """Copy the stored shards of one run's checkpoints to another run."""
         for file in source.glob(f"checkpoints/*/{MANIFEST}"):

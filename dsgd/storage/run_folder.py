@@ -4,7 +4,7 @@
     summary.json  checkpoints/ckpt-000200 (see dsgd.recording.checkpoints)  inputs/ (see dsgd.storage.inputs)
     identity.json (see dsgd.recording.identity)  best.safetensors (see dsgd.recording.best_model)
     traffic.json (see dsgd.ensemble.ledger)  twins.safetensors (see dsgd.recording.twin_models)
-    traceback.txt (of the worker whose error has ended the run)
+    traceback.txt (of the worker whose error has ended the run)  .longer/ (see dsgd.recording.extension)
 
 All files are text, YAML, JSON and safetensors, so reading them cannot run code. JSON contains null instead of NaN and
 infinities. `summary.json` is written last and atomically, so a folder without it is an unfinished run.
@@ -61,6 +61,7 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 CONFIG, SUMMARY = "config.yaml", "summary.json"
 TRACEBACK = "traceback.txt"
+LONGER = ".longer"  # in a finished run's folder: the folder of a longer run, until that has finished too
 PARAMETER_NAMES, WORKERS = "parameter_names", "workers"  # in the summary
 METRICS, EVENTS = "metrics.jsonl", "events.jsonl"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
@@ -187,7 +188,7 @@ class RunFolder:
         budgets = {"epochs": epochs, "seconds": seconds, "rounds": rounds, "tokens": tokens}
         length = budgets.get(unit := unit_of(budgets), steps)
         # The event comes first, because a resume identifies the checkpoints of the shorter run by it.
-        self.event("extended", **{"steps": steps, unit: length}, before=config[unit])
+        self.event("extended", **{"steps": steps, unit: length}, before=config[unit], same_steps=True)
         write_config(self.path, {**config, unit: length})
 
     def rewind(self, step: int) -> None:
@@ -247,7 +248,8 @@ class RunFolder:
             write_traffic(self.path, traffic)
 
     def _summary(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
-        return dict(jsonable({"status": status, "run_dir": str(self.path), **facts}))
+        folder = home_of(self.path) if status == "ok" else self.path
+        return dict(jsonable({"status": status, "run_dir": str(folder), **facts}))
 
     def _close(self, status: str, facts: Mapping[str, object]) -> dict[str, Any]:
         summary = self._summary(status, facts)
@@ -259,6 +261,24 @@ class RunFolder:
 
     def _append(self, name: str, row: Mapping[str, object]) -> None:
         append_line(self.path / name, to_json(row))
+
+
+def home_of(path: Path) -> Path:
+    """Return the folder by which the user knows a run: for an unfinished longer run, that of the finished one."""
+    return path.parent if path.name == LONGER else path
+
+
+def has_longer(path: Path) -> bool:
+    """Return True if a run's folder holds a longer run that has not replaced it yet."""
+    return (steps_of(path / LONGER) or 0) > (steps_of(path) or 0)
+
+
+def length_words(path: Path) -> list[str]:
+    """Return what `dsgd resume` needs beside `home_of(path)` to continue this run: the length of a longer one."""
+    if path.name != LONGER:
+        return []
+    unit = unit_of(config := read_config(path))
+    return [f"{unit}={config[unit]}"]
 
 
 def has_config(path: Path) -> bool:

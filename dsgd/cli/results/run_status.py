@@ -20,16 +20,21 @@ from dsgd.cli.results.next_commands import argument, rebuildable_requests, store
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
-from dsgd.storage.files import json_in
+from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
 from dsgd.storage.locks import is_locked
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
+    LONGER,
     METRICS,
     SUMMARY,
     has_config,
+    has_longer,
     has_summary,
+    home_of,
+    length_words,
     read_config,
+    read_events,
     read_history,
     read_summary,
     steps_of,
@@ -153,6 +158,7 @@ def _of_run(folder: Path) -> Facts:
     total = asked["steps"] or steps_of(folder)
     found: Facts = {"config": asked, "of_steps": total, "metrics": measured[-1] if measured else {}}
     found |= symptom_fields(diagnose(rows, asked)) | ({"validation": True} if is_tuning_run(folder, asked) else {})
+    found |= _extensions(folder)
     if is_running(folder) or not ended:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)
@@ -160,7 +166,21 @@ def _of_run(folder: Path) -> Facts:
     texts = ("data", "execution", "stopped_early", "quarantined_nodes", "traceback", "workers")
     found |= {name: summary[name] for name in (*told, *texts) if name in summary}
     done = summary.get("steps", summary.get("diverged_after", rows[-1]["step"] if rows else 0))
-    return {"status": status_word(state_of(summary)), "steps": done} | found
+    return {"status": status_word(state_of(summary, planned_steps=total)), "steps": done} | found
+
+
+def _extensions(folder: Path) -> Facts:
+    """Describe a longer run that has not finished, and an extension whose past steps no release has compared."""
+    found = {}
+    if has_longer(folder):
+        longer = _status(folder / LONGER)
+        status = "running" if is_running(folder) else longer["status"]
+        length = " ".join(length_words(folder / LONGER))
+        found["longer_run"] = f"{length}: {status} at step {longer.get('steps', 0)}, in {folder / LONGER}"
+    events = read_if_intact(read_events, folder) or []
+    if any(event.get("event") == "extended" and not event.get("same_steps") for event in events):
+        found["extended"] = f"by an earlier dsgd; the learning rates in {METRICS} may differ from the schedule below"
+    return found
 
 
 def _of_sweep(folder: Path) -> Facts:
@@ -233,7 +253,7 @@ def _next(folder: Path, found: Facts, of_whole: Callable[[Path], Facts]) -> tupl
         return outer["next"], outer["next_in_python"]
     if program_parts(found["config"]):
         return [], [resume_call(folder)]
-    return [f"dsgd resume {argument(folder)}{_plugins(found)}"], []
+    return [" ".join(["dsgd resume", argument(home_of(folder)), *length_words(folder)]) + _plugins(found)], []
 
 
 def _next_for_job(folder: Path, kind: str, status: str) -> tuple[list[str], list[str]]:

@@ -152,6 +152,8 @@ def _of_run(found: Facts) -> str:
     told = (
         "error",
         "traceback",
+        "longer_run",
+        "extended",
         "stopped_early",
         "quarantined_nodes",
         "data",

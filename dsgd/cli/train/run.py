@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import typer
@@ -26,13 +27,12 @@ from dsgd.recording.signals import status_of
 from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirror_of, storage_option
-from dsgd.storage.run_folder import SUMMARY, read_history, steps_of
+from dsgd.storage.run_folder import LONGER, SUMMARY, has_longer, read_history, steps_of
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from pathlib import Path
 
     from dsgd.config import Config
     from dsgd.recording.recorded import Outcome
@@ -67,6 +67,8 @@ def go_on(
     opened, config = config_of(folder, overrides)
     if summary and config.run.steps == summary.get("planned_steps", summary["steps"]):
         output.say(f"{folder} is finished; nothing is left to do")
+        if has_longer(folder):
+            output.say(f"a longer run has not finished; to continue: {resume_command(folder / LONGER)}")
         if any(override.startswith("network") for override in overrides):
             output.say("warning: a finished run keeps its network; dsgd clock gives its seconds on another")
         with suppress(ValueError, OSError):  # the summary is right, whatever has become of the files
@@ -110,12 +112,13 @@ def _print_summary(summary: dict[str, Any], folder: Path, as_json: bool) -> None
 def _tell(outcome: Outcome, folder: Path, as_json: bool) -> None:
     """Print a run's summary, and raise the exception that ended it early; typer.Exit after a signal."""
     summary, error = outcome
-    _print_summary(summary, folder, as_json)
+    own_folder = Path(summary["run_dir"])  # a longer run that has failed is not in the finished run's folder
+    _print_summary(summary, own_folder, as_json)
     if why := summary.get("unwritten"):
-        output.say(f"warning: {folder / SUMMARY} could not be written ({why})")
+        output.say(f"warning: {own_folder / SUMMARY} could not be written ({why})")
     if isinstance(error, KeyboardInterrupt):
         output.say(
-            f"interrupted after {summary['steps']} steps; to continue: {resume_command(folder)}"
+            f"interrupted after {summary['steps']} steps; to continue: {resume_command(own_folder)}"
             + storage_option(folder)
         )
         raise typer.Exit(status_of(error))

@@ -2,35 +2,27 @@
 
 from __future__ import annotations
 
-import shutil
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dsgd.declarations import declared
-from dsgd.gradients.gradient import GradientTraits
+from dsgd.recording.checkpoints import FOLDER as CHECKPOINTS
 from dsgd.recording.checkpoints import generations, step_of
+from dsgd.recording.extension import copy_run
+from dsgd.recording.longer_runs import OTHER_EVALUATIONS, why_steps_differ
 from dsgd.recording.stored.policy import is_reusable
-from dsgd.recording.trackers import IDS
-from dsgd.storage.locks import LOCK
-from dsgd.storage.mirror import mirror_of
-from dsgd.storage.model_record import MODEL_RECORD
-from dsgd.storage.run_folder import SUMMARY, TRAFFIC, unit_of
+from dsgd.storage.run_folder import unit_of
 from dsgd.storage.run_index import Entry
 from dsgd.storage.run_record import is_running
-from dsgd.storage.snapshots import BEST, ENSEMBLE, TWINS
+from dsgd.storage.snapshots import FOLDER as SNAPSHOTS
 from dsgd.study.run_store import LENGTHS, settings_text
 from dsgd.study.sweeps.placement import Placed, _is_same, _latest, _names
-from dsgd.training import modifiers
-from dsgd.training.constraints.baseline import uses_baseline
-from dsgd.training.provenance.own_parts import mutable_parts, own_parts
+from dsgd.training.provenance.own_parts import mutable_parts
 from dsgd.training.run import Run
-from dsgd.training.settings.twins import gradient_of
 
-# The files that a longer run makes anew
-OWN_FILES = (SUMMARY, ENSEMBLE, BEST, TWINS, MODEL_RECORD, TRAFFIC, LOCK, IDS, "tensorboard", "wandb")
+OTHER_CODE = "its code or its data differ"  # true of a replaced run, so the reason of a current one comes first
 
 
 def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
@@ -55,10 +47,11 @@ def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
             source = path.with_name(one.name)
             reasons.append(_obstacle(run, {unit: one.config[unit]}, one, source, placed.key))
             if not reasons[-1]:
-                _copy(source, path)
+                copy_run(source, path, CHECKPOINTS, SNAPSHOTS)
                 break
         if reasons:
-            anew = f"from step 0, although a shorter run exists: {reasons[0]}"
+            reason = next((reason for reason in reasons if reason != OTHER_CODE), OTHER_CODE)
+            anew = f"from step 0, although a shorter run exists: {reason}"
             outcomes[anew if reasons[-1] else "from the saved state of a shorter run"] += 1
     return [f"{count} run{'s start' if count > 1 else ' starts'} {how}" for how, count in outcomes.items()]
 
@@ -75,35 +68,15 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, k
     except ValueError:
         same = False
     if not same:
-        return "its code or its data differ"
-    methods = (run.gradient, *(gradient_of(twin) for twin in run.twins))
+        return OTHER_CODE
     saved = generations(source)
-    # A row that was written before a checkpoint has the learning rate of the next step.
-    steps = range(min(short.steps, step_of(saved[-1]) + 1) if saved else short.steps)
-    # Some components scale by the run's largest learning rate, and a few by its last one. A custom one may do either.
-    reads_last = any(declared(GradientTraits, method).follows_lr for method in methods)
-    reads_last |= any(part.sha256 is None for part in own_parts(run))
-    span, shorter_span = ((at.lr_max, at.lr_last * reads_last) for at in (run.when(0), short.when(0)))
-    if span != shorter_span or any(run.when(t).lr != short.when(t).lr for t in steps):
-        return "the learning rate schedule depends on the length of the run"
-    if run.measure_every != short.measure_every:
-        return "with evaluation=light, the steps of the evaluations depend on the length of a short run"
-    if uses_baseline(run):
-        return "the bands of spectral_sam depend on the length of the run"
-    if reason := modifiers.fixes_length(run):
+    if reason := why_steps_differ(run, short, step_of(saved[-1]) if saved else short.steps):
         return reason
+    # A sweep can start anew by itself, so it also keeps the evaluations of its runs alike, and takes no risks.
+    if run.measure_every != short.measure_every:
+        return OTHER_EVALUATIONS
     if mutable := mutable_parts(run):
         return f"its {mutable[0]} is no frozen dataclass, and may have state that no checkpoint holds"
     if is_running(source):
         return "it is still running"
     return "" if saved else "it has kept no training state (see final_state_mb)"
-
-
-def _copy(source: Path, path: Path) -> None:
-    draft = path.with_name(f".{path.name}")
-    shutil.rmtree(draft, ignore_errors=True)
-    own = [*OWN_FILES, *(page.name for page in source.glob("*.html"))]
-    shutil.copytree(source, draft, ignore=lambda inside, names: own if Path(inside) == source else ())
-    if mirror := mirror_of(path):
-        mirror.copy_shards(source, path)
-    draft.rename(path)

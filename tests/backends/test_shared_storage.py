@@ -319,6 +319,16 @@ def test_an_address_as_out_is_refused_with_the_name_of_the_setting(dsgd_command,
 
 
 @pytest.mark.slow
+def test_a_longer_run_takes_its_shards_into_the_finished_runs_place(small, fleet):
+    run, backend = small(measure_every=5), on_workers(fleet, 2)
+    for steps in (10, 20, 30):
+        found = dsgd.train(run, steps=steps, out=str(steps), backend=backend, storage="shared", resume=True)
+    assert read_summary("30")["resumed_at"] == 20
+    assert sorted(Path("shared").rglob("shard-*")) == shards(30) != []
+    close(found, CPU.train(found.run))
+
+
+@pytest.mark.slow
 def test_a_sweep_gets_more_seeds_and_steps_from_its_storage_alone(small, fleet):
     runs, backend = [small(seed=seed, steps=10, measure_every=5) for seed in range(2)], on_workers(fleet, 2)
     dsgd.sweep(runs[:1], "first", backend=backend, storage="shared")

@@ -21,7 +21,7 @@ from dsgd.training.recipe.learning_rates import LEARNING_RATES
 
 SMALL = {"model": "linear", "n": 2, "lr": 0.1, "measure_every": 2, "metrics": ["consensus"]}
 UNSTABLE = SMALL | {"lr": 4.0, "optimizer": {"name": "sgd", "weight_decay": 1.0}}
-WORDS = ["model=linear", "topology.n=2", "measure_every=2"]
+WORDS = ["task=digits", "model=linear", "topology.n=2", "measure_every=2"]
 TEXT = {"name": "text", "file": "text.txt", "context": 4, "labels": "each"}
 STEP_LR = partial(StepLR, step_size=4, gamma=0.5)
 
@@ -110,7 +110,7 @@ def test_other_past_steps_are_refused_before_anything_is_written(case):
         ("epochs", 0.25, {}),
         ("rounds", 3, {"local_steps": 2}),
         ("seconds", 1, {"network": "wan"}),
-        ("tokens", 96, {"task": TEXT, "batch_size": 2, "model": "transformer"}),
+        ("tokens", 96, {"task": TEXT, "batch_size": 2, "model": "gpt"}),
     ],
 )
 def test_the_rule_holds_in_each_unit(unit, length, settings, schedule):
@@ -172,7 +172,9 @@ def test_an_extension_that_was_ended_continues_from_its_own_checkpoint(error, st
 
 
 def test_the_command_names_the_length_that_continues_an_extension(dsgd_command, signalled):
-    assert dsgd_command("run", *WORDS, "steps=10", "--out", "run")[0] == 0
+    Path("graph.edges").write_text("0 1\n")
+    assert dsgd_command("run", *WORDS, "topology.graph=graph.edges", "steps=10", "--out", "run")[0] == 0
+    Path("graph.edges").unlink()  # the folder has a copy
     signalled(13)
     status, _, message = dsgd_command("resume", "run", "steps=20")
     assert (status, "to continue: dsgd resume run steps=20" in message) == (143, True)
@@ -221,6 +223,18 @@ def test_shared_storage_keeps_the_finished_result_and_the_longer_run(tmp_path):
     assert [path.name for path in generations(storage)] == [path.name for path in generations(Path("third"))]
     assert_same(dsgd.train(run, steps=20, out="fourth", storage=storage, resume=True), longer)
     assert_same(longer, dsgd.train(run, steps=20))
+
+
+def test_loggers_go_on_in_the_finished_runs_folder(monkeypatch):
+    def start_trackers(track, config, folder, names, rows, step):
+        starts.append((folder, step))
+        return []
+
+    starts = []
+    monkeypatch.setattr("dsgd.recording.recorded.start_trackers", start_trackers)
+    for steps in (10, 20):
+        dsgd.train(**SMALL, steps=steps, out="run", resume=True)
+    assert starts == [(Path("run"), None), (Path("run"), 9)]
 
 
 def test_an_older_folder_in_the_middle_of_an_extension_continues_and_says_so(dsgd_command):

@@ -9,10 +9,11 @@ from dsgd.recording.checkpoints import FOLDER as CHECKPOINTS
 from dsgd.recording.checkpoints import generations
 from dsgd.storage.files import patiently
 from dsgd.storage.input_hashes import INPUT_HASHES
+from dsgd.storage.inputs import FOLDER as INPUTS
 from dsgd.storage.manifest import remove
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.node_file import NODES
-from dsgd.storage.run_folder import CONFIG, EVENTS, IDENTITY, INPUTS, METRICS, SUMMARY
+from dsgd.storage.run_folder import CONFIG, EVENTS, IDENTITY, METRICS, SUMMARY
 
 RECORDS = (CONFIG, "env.json", EVENTS, IDENTITY, INPUT_HASHES, INPUTS, METRICS)  # a longer run makes the rest anew
 MOVE_ORDER = {EVENTS: -2, CONFIG: -1, SUMMARY: 1}

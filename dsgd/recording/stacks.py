@@ -39,7 +39,6 @@ class Member:
     config: Config
     path: Path
     listeners: Callable[[int], Listeners] | None
-    project: str | None  # the commit of the user's project
 
 
 def stack_of(path: Path) -> str:
@@ -99,7 +98,7 @@ class RecordedStack:
             else:
                 if member.path.exists():
                     shutil.rmtree(member.path)
-                folder = create_folder(member.config, member.path, environment, member.project)
+                folder = create_folder(member.config, member.path, environment)
                 if len(self.members) > 1:
                     folder.event(STACKED, stack=name)
             recorder = Recorder(member.config, folder, self.wish, saved[index], label=member.label, **facts)

@@ -48,6 +48,7 @@ def version_labels(requests: Iterable[Sequence[Mapping[str, Any]]]) -> dict[str,
 
 
 def _digests(config: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    yield from config.get("classes", {}).items()
     for plugin in _plugins(config):
         yield PureWindowsPath(str(plugin.get("file"))).name, str(plugin.get("code_sha256", _text_digest(plugin)))
     for path, value in (settings := flat(config)).items():

@@ -114,11 +114,9 @@ class RunFolder:
         refuse_occupied(folder.path)
         plain = jsonable(dict(config))
         names = given_names(plain, files)
+        machine = computed_on or environment(device)
         texts = {
-            "env.json": to_json(
-                {"format": FORMAT, **(computed_on or environment(device)), "project": project}, indent=2
-            )
-            + "\n",
+            "env.json": to_json({"format": FORMAT, **machine, "project": project}, indent=2) + "\n",
             METRICS: "",
             EVENTS: "",
             **({IDENTITY: to_json(identity, indent=2) + "\n"} if identity else {}),

@@ -40,6 +40,7 @@ class Entry:
         excluded: The reason why it is not supported, or why an earlier release has not counted it.
         code_digest: Identifies its code, data and files, without its settings.
         scheme: The version of these digests. Those of another version say nothing.
+        classes: The digests of the custom components' classes by name, by which tables tell versions apart.
     """
 
     name: str
@@ -50,6 +51,7 @@ class Entry:
     excluded: str = ""
     code_digest: str = ""
     scheme: int = 0
+    classes: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

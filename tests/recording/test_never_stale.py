@@ -1,6 +1,7 @@
 """A stored run is reused only while its code, its data and its settings are those that run."""
 
 import importlib
+import shutil
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -412,3 +413,31 @@ def test_what_a_lazy_dataset_holds_counts_and_its_cache_does_not(held):
     first = sha256(dataset)
     dataset.cache[99] = None
     assert sha256(dataset) == first != sha256(Flipped(held(0.3)))
+
+
+@pytest.mark.parametrize("component", ["algorithm", "gradient"])
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_a_table_tells_the_versions_of_an_edited_class(component):
+    project = Project(component)
+
+    def sweep(seeds):
+        dsgd.sweep(dsgd.named(ours=project.run(), plain=dsgd.Run(**SMALL)), seed=seeds, out="sweep")
+        return str(dsgd.load_runs("sweep").tabulate("consensus_distance"))
+
+    assert "Mine" not in sweep([0, 1, 2])
+    project.write("helper", "return 1", "return 2")
+    table = sweep([0])
+    assert "Mine (current)" in table
+    assert "Mine (earlier)" in table
+    assert "earlier" not in sweep([0, 1, 2])
+
+
+def test_the_seeds_of_an_earlier_release_stay_beside_new_ones(monkeypatch):
+    folders = Path(__file__).parents[1] / "released" / "0.5.0" / "folders"
+    shutil.copytree(folders / "own_sweep", "own_sweep")
+    shutil.copy(folders / "own_runs.py", ".")
+    monkeypatch.delitem(sys.modules, "own_runs", raising=False)
+    dsgd.sweep(dsgd.grid(importlib.import_module("own_runs").own_model, seed=[0, 1, 2]), "own_sweep")
+    del sys.modules["own_runs"]
+    assert len([*Path("own_sweep/runs").iterdir()]) == 3
+    assert sorted(map(str, dsgd.load_runs("own_sweep"))) == ["seed=0", "seed=1", "seed=2"]

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd._version import __version__
 from dsgd.errors import one_line
 from dsgd.quantities import number_in
 from dsgd.recording.stored.comparable import comparable_records
@@ -21,7 +22,13 @@ from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
 from dsgd.study.analysis.keys import FULL_PATHS, hashable, released
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
-from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys, with_tuned_values
+from dsgd.study.analysis.stored_names import (
+    class_versions,
+    in_swept_order,
+    is_from_python,
+    named_keys,
+    with_tuned_values,
+)
 from dsgd.study.run_store import EQUIVALENCE as EQUIVALENCE
 from dsgd.study.run_store import (
     RESULTS,
@@ -161,6 +168,9 @@ class Reading:
 
     def _results(self, runs: Sequence[StoredRun]) -> Results:
         records = [replace(_as_requested(self.records[run.path], run), rows=run.contents.rows) for run in runs]
+        records = [
+            replace(one, config=one.config | code) for one, code in zip(records, class_versions(runs), strict=True)
+        ]
         if any(run.state in UNFINISHED for run in runs):
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
@@ -219,7 +229,13 @@ def _typed_settings(runs: Sequence[StoredRun]) -> list[dict[str, Any]]:
 
 
 def _as_requested(record: Record, run: StoredRun) -> Record:
-    """Return the record with its schedule's name as the graph, if the sweep has listed the schedule among graphs."""
+    """Return the record with its schedule's name as the graph, if the sweep has listed the schedule among graphs.
+
+    A run that a later version of dsgd has reused gets that version's digests, so that its seeds stay together.
+    """
+    if run.entry.scheme and flat(record.environment).get("versions.dsgd") != __version__:
+        digested = {name: part for name, part in run.entry.config.items() if "sha256" in repr(part)}
+        record = replace(record, config=record.config | digested)
     typed, name = flat(run.request.fixed | run.entry.key), flat(record.config).get(SCHEDULE)
     graphs = [typed[key] for key in ("topology", "topology.graph", GRAPH) if key in typed]
     if graphs != [name]:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.quantities import number_in
-from dsgd.reports.code_labels import version_labels
+from dsgd.reports.code_labels import SHORT, version_labels
 from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
 from dsgd.storage.run_index import Entry
@@ -147,7 +147,17 @@ def versions_in(paths: Iterable[Path]) -> dict[str, str]:
     """Return the `version_labels` of the runs' folder; none for several folders, whose requests have no order."""
     folders = {path.resolve().parent.parent for path in paths}
     requests = read_requests(folders.pop())[0] if len(folders) == 1 else []
-    return version_labels([entry.config for entry in request.entries] for request in requests)
+    return version_labels([one.config | {"classes": one.classes} for one in request.entries] for request in requests)
+
+
+def class_versions(runs: Sequence[StoredRun]) -> list[dict[str, str | None]]:
+    """Return a setting `code` for each run, such as `Ours (earlier)`, if they have several versions of one class."""
+    found = {pair for run in runs for pair in run.entry.classes.items()}
+    edited = {name for name, count in Counter(name for name, _ in found).items() if count > 1}
+    versions = versions_in(run.path for run in runs) if edited else {}
+    labels = {(name, one): f"{name} ({versions[one[:SHORT]]})" for name, one in found if one[:SHORT] in versions}
+    texts = [", ".join(labels[pair] for pair in run.entry.classes.items() if pair in labels) for run in runs]
+    return [{"code": text or None} if any(texts) else {} for text in texts]
 
 
 def _recorded_settings(keys: Sequence[Key], runs: Sequence[StoredRun]) -> _Recorded:

@@ -25,7 +25,7 @@ from dsgd.study.sweeps.catalog import related_requests
 from dsgd.study.sweeps.network_copies import folder_name
 from dsgd.training.provenance import fingerprint, plugins
 from dsgd.training.provenance.call_start import settle_code
-from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.own_parts import class_digests, described
 from dsgd.training.run import Run
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
@@ -119,8 +119,10 @@ def digest_of(run: Run, key: Callable[[Run], str] = fingerprint.key) -> str:
 def _entry(label: str, run: Run, key: Callable[[Run], str]) -> Entry:
     """Return a run's entry in the index, without its folder and its swept settings."""
     config = jsonable(described(run) | plugins.recorded())
-    contents = fingerprint.contents_digest(run) if key is fingerprint.key else ""
-    return Entry("", label, digest=digest_of(run, key), config=config, code_digest=contents, scheme=SCHEME)
+    entry = Entry("", label, digest=digest_of(run, key), config=config)
+    if key is not fingerprint.key:
+        return entry
+    return replace(entry, code_digest=fingerprint.contents_digest(run), scheme=SCHEME, classes=class_digests(run))
 
 
 def is_recorded_run(folder: Path, old: Entry, run: Run) -> bool:

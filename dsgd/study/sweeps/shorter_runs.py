@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -45,7 +45,7 @@ def start_from_shorter(placed: Placed, labels: Iterable[str]) -> list[str]:
         reasons = []
         for one in sorted(alike, key=lambda one: -one.config[unit]):
             source = path.with_name(one.name)
-            reasons.append(_obstacle(run, {unit: one.config[unit]}, one, source, placed.key))
+            reasons.append(_obstacle(run, {unit: one.config[unit]}, one, source))
             if not reasons[-1]:
                 copy_run(source, path, CHECKPOINTS, SNAPSHOTS)
                 break
@@ -60,7 +60,7 @@ def _length(entry: Entry) -> str:
     return repr([entry.config.get(unit) for unit in LENGTHS])
 
 
-def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path, key: Callable[[Run], str]) -> str:
+def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path) -> str:
     """Return the reason why a run cannot continue a stored one of this length; empty if it can."""
     try:
         short = replace(run, **length)

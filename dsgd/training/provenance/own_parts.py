@@ -129,6 +129,13 @@ def own_digests(run: Run) -> Iterator[str]:
             yield part.read_now().sha256
 
 
+def class_digests(run: Run) -> dict[str, str]:
+    """Return the digests of the custom components' classes, of which a configuration has only names and parameters."""
+    kinds = [type(part.value) for part in custom_code(run) if is_dataclass(part.value) and part.sha256 is None]
+    own = (kind for kind in kinds if not kind.__module__.startswith(ROOMS))  # a configuration has a plug-in's hash
+    return {kind.__name__: _read(kind, False, True).sha256 for kind in own}
+
+
 def _is_spelled(value: Any) -> bool:
     """True if the value's repr shows all that it holds."""
     if isinstance(value, tuple | list):

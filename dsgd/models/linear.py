@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from inspect import get_annotations
-from typing import TYPE_CHECKING, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
-from dsgd.declarations import LATER_FIELD
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
@@ -25,21 +23,15 @@ class Linear:
 
     reads_tokens: ClassVar[bool] = False
 
-    bias: bool = field(default=True, kw_only=True, metadata=LATER_FIELD)
-    init: Literal["random", "zeros"] = field(default="random", kw_only=True, metadata=LATER_FIELD)
-    outputs: Literal[1] | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
+    bias: bool = field(default=True, kw_only=True)
+    init: Literal["random", "zeros"] = field(default="random", kw_only=True)
+    outputs: Literal[1] | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
-        if self._option("init") not in ("random", "zeros"):
+        if self.init not in ("random", "zeros"):
             raise bad_value("init", self.init, "one of random, zeros")
-        if self._option("outputs") not in (1, None):
+        if self.outputs not in (1, None):
             raise bad_value("outputs", self.outputs, "1 for two classes, or None for an output per class")
-
-    def _option(self, name: str) -> Any:
-        """Return a parameter; its default if a subclass, written for dsgd 0.6, has the name for something else."""
-        subclasses = (kind for kind in type(self).__mro__ if kind is not Linear)
-        is_redefined = any(name in vars(kind) or name in get_annotations(kind) for kind in subclasses)
-        return getattr(Linear if is_redefined else self, name)
 
     @property
     def smooth(self) -> bool:
@@ -49,8 +41,8 @@ class Linear:
         """Build a module from inputs (batch, *shape) to logits (batch, classes), or to one logit (batch, 1)."""
         from torch import nn
 
-        layer = nn.Linear(math.prod(shape), self._option("outputs") or classes, bias=self._option("bias"))
-        if self._option("init") == "zeros":
+        layer = nn.Linear(math.prod(shape), self.outputs or classes, bias=self.bias)
+        if self.init == "zeros":
             for leaf in layer.parameters():
                 nn.init.zeros_(leaf)
         return nn.Sequential(nn.Flatten(), layer)

@@ -97,16 +97,16 @@ def test_a_custom_task_that_uses_these_names_gets_no_defaults(own_parts):
 
 
 @dataclass(frozen=True)
-class OlderLinear(Linear):
-    bias: float = 0.0
+class Unbiased(Linear):
+    bias: bool = False
     init: str = "zeros"
     outputs: int = 1
 
 
-def test_a_subclass_of_linear_keeps_its_own_use_of_the_new_names():
-    layer = OlderLinear().build((3,), 5)[1]
-    assert layer.bias.shape == (5,)
-    assert layer.weight.all()
+def test_a_subclass_of_linear_changes_the_defaults():
+    layer = Unbiased().build((3,), 2)[1]
+    assert layer.bias is None
+    assert layer.weight.tolist() == [[0, 0, 0]]
 
 
 def test_the_defaults_follow_the_task_and_yield_to_the_user():

@@ -130,20 +130,17 @@ def test_the_last_training_windows_are_held_out(tmp_path):
     assert np.array_equal(HeldOut(text, 10).load().test.y, text.load().train.y[-10:])
 
 
-@dataclass(frozen=True)
-class Corpus(Text):
-    """A subclass for dsgd 0.6, whose own `file` is no concern of dsgd's."""
+def test_a_subclass_reads_its_default_file_and_an_old_pickle_has_none(tmp_path):
+    task = text_task(tmp_path)
 
-    file: str = "corpus.txt"
+    @dataclass(frozen=True)
+    class Corpus(Text):
+        file: str = task["file"]
 
-
-def test_a_subclass_keeps_its_own_file_and_an_old_pickle_has_none():
-    corpus = Corpus(train_size=8, test_size=4)
-    assert corpus.load().train.y.shape == (8,)
-    assert dsgd.Run(task=corpus).metrics == dsgd.Run().metrics
+    assert Corpus().load().sha256 == Text(file=task["file"]).load().sha256
     old = Text(train_size=8, test_size=4)
     del vars(old)["file"], vars(old)["test_file"]
-    assert pickle.loads(pickle.dumps(old)).load().sha256 == corpus.load().sha256
+    assert pickle.loads(pickle.dumps(old)).load().sha256 == Text(train_size=8, test_size=4).load().sha256
 
 
 @pytest.mark.slow

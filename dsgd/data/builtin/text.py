@@ -25,7 +25,6 @@ from dsgd.data.builtin.text_files import FileWindows, read_windows
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order
-from dsgd.declarations import LATER_FIELD
 from dsgd.errors import bad_value, check_least
 
 CHARACTERS = "\n" + "".join(map(chr, range(32, 127)))  # all others become "?"
@@ -120,8 +119,8 @@ class Text:
     train_size: int = 100_000
     test_size: int = 4_000
     labels: Literal["last", "each"] = "last"
-    file: str | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
-    test_file: str | None = field(default=None, kw_only=True, metadata=LATER_FIELD)
+    file: str | None = field(default=None, kw_only=True)
+    test_file: str | None = field(default=None, kw_only=True)
 
     @property
     def _order(self) -> Order:
@@ -139,7 +138,7 @@ class Text:
         for name in ("train_size", "test_size"):
             if getattr(self, name) < 1:
                 raise bad_value(name, getattr(self, name), "at least 1 window")
-        if _is_given(self, "test_file") and not reads_file(self):
+        if self.test_file is not None and not reads_file(self):
             raise bad_value("test_file", self.test_file, "a file too, or no test_file")
 
     def load(self) -> DataSet:
@@ -154,12 +153,7 @@ class Text:
 
 def reads_file(source: object) -> bool:
     """Return True for the task text with a `file`."""
-    return isinstance(source, Text) and _is_given(source, "file")
-
-
-def _is_given(text: Text, name: str) -> bool:
-    """Return True if a parameter is set. A subclass that was written for dsgd 0.6 may have its own of that name."""
-    return vars(text).get(name) is not None and text.__dataclass_fields__[name].metadata == LATER_FIELD
+    return isinstance(source, Text) and source.file is not None
 
 
 def _prepare_file(text: Text) -> None:

@@ -247,6 +247,20 @@ def listed_runs(folder: Path, requests: Sequence[Request]) -> list[StoredRun]:
     return runs
 
 
+def with_all_keys(runs: Sequence[StoredRun]) -> list[StoredRun]:
+    """Repeat each run for every key that a call from Python has given it, since equal runs share a folder."""
+    entries: dict[tuple[int, str], dict[str, Entry]] = defaultdict(dict)
+    for request in {id(run.request): run.request for run in runs}.values():
+        for entry in request.entries:
+            if entry.name and not request.command:
+                entries[id(request), entry.name].setdefault(_text(entry.key), entry)
+    repeated = []
+    for run in runs:
+        shared = entries[id(run.request), run.entry.name].values()
+        repeated += [replace(run, entry=entry) for entry in shared] or [run]
+    return repeated
+
+
 def read_requests(folder: Path, skipped: Mapping[str, Sequence[str]] | None = None) -> tuple[list[Request], list[str]]:
     """Return the folder's requests, oldest first, and warnings about damaged ones.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import math
+from collections import defaultdict
 from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -226,14 +227,17 @@ def _evaluations(lines: Sequence[Sequence[str]]) -> str:
 
 def _single_runs(reading: Reading, started: Results, metrics: Sequence[str], reported: Sequence[str]) -> Overview:
     """Return a row and a text for each run in any state, and the warnings about the runs."""
-    keys = {path: key for key, (path, _) in started._recorded.items()}
+    keys = defaultdict(list)  # equal runs share a folder
+    for own_key, (path, _) in started._recorded.items():
+        keys[path].append(own_key)
     derived = started._deriving(*reported)
     added = [name for name in reported if name not in metrics]
     finals = [outcome(derived.values(), name) for name in (*metrics, *added)]
     rows, details, symptoms = [], [], []
     compared = started._symptoms()
     for run in reading.runs:
-        key, reason = keys.get(run.path), run.replaced or run.contents.reason
+        key = keys[run.path].pop(0) if keys[run.path] else None
+        reason = run.replaced or run.contents.reason
         # The seconds of a run that does not count may be those of another network.
         history = [row | {SECONDS: None} for row in run.contents.rows] if key is None else derived[key]
         own = [] if key is None else compared[key]

@@ -36,6 +36,7 @@ from dsgd.study.run_store import (
     read_store,
     settings_text,
     shared_settings,
+    with_all_keys,
 )
 from dsgd.targets import clipped, quantity_in
 
@@ -98,7 +99,7 @@ def cached_summary(folder: Path, requests: Sequence[Request]) -> Row:
 
 def _counted(listed: Sequence[StoredRun]) -> list[StoredRun]:
     if all(map(is_from_python, listed)):
-        listed = in_swept_order(listed)
+        listed = in_swept_order(with_all_keys(listed))
     return [run for run in listed if not run.replaced]
 
 

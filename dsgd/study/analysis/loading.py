@@ -18,7 +18,7 @@ from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_index import INDEX, Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
-from dsgd.study.analysis.keys import FULL_PATHS, hashable, released
+from dsgd.study.analysis.keys import FULL_PATHS, count_groups, hashable, released
 from dsgd.study.analysis.results import Key, Results
 from dsgd.study.analysis.selections import is_private, recorded_selection
 from dsgd.study.analysis.stored_names import in_swept_order, is_from_python, named_keys, with_tuned_values
@@ -35,6 +35,7 @@ from dsgd.study.run_store import (
     read_requests,
     read_store,
     settings_text,
+    with_all_keys,
 )
 from dsgd.study.run_store import SWEEP as SWEEP
 from dsgd.training.settings.problems import ConfigError
@@ -105,7 +106,7 @@ class Reading:
             if holds_runs(folder):
                 store = read_store(folder, [FULL_PATHS.get(name, name) for name in apart])
                 runs = [replace(run, replaced="") if replaced else run for run in store.runs]
-                runs = [run for run in runs if not is_rival(run.entry)]
+                runs = [run for run in with_all_keys(runs) if not is_rival(run.entry)]
                 if all(map(is_from_python, runs)):
                     runs = in_swept_order(runs)
                 elif not (folder / SWEEP).is_file():  # the order of all releases, on which rows and colours depend
@@ -165,7 +166,8 @@ class Reading:
             states = ({"state": "unfinished" if run.state in UNFINISHED else "finished"} for run in runs)
             records = [replace(one, config=one.config | state) for one, state in zip(records, states, strict=True)]
         found, swept = results_of(records, _typed_settings(runs), runs), {run.path: run.entry.key for run in runs}
-        known = [(swept[path], dict(released(key).shown + key.shown)) for key, (path, _) in found._recorded.items()]
+        shown = {path: dict(released(key).shown + key.shown) for key, (path, _) in found._recorded.items()}
+        known = [(swept[path], settings) for path, settings in shown.items()]
         skipped = (run for run in self.runs if run.state == "unsupported")
         found._unsupported = {_unsupported_key(run.entry.key, known): run.contents.reason for run in skipped}
         return found
@@ -188,7 +190,7 @@ def requested_keys(runs: Sequence[StoredRun]) -> list[Key]:
     """Return the keys of runs in any state, from the index alone."""
     records = [Record(run.path, run.entry.config, [], [], {}, {}, False) for run in runs]
     records = [_as_requested(one, run) if is_from_python(run) else one for one, run in zip(records, runs, strict=True)]
-    return [*results_of(records, runs=runs)]
+    return _run_keys(records, runs=runs)
 
 
 def run_labels(paths: Sequence[Path]) -> dict[Path, str]:
@@ -258,6 +260,18 @@ def results_of(
     records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (), runs: Sequence[StoredRun] = ()
 ) -> Results:
     """Return the histories of the records, named as the `runs` are. Equal settings are told apart by `folder`."""
+    found = dict(zip(_run_keys(records, typed, runs), records, strict=True))
+    return Results(
+        {key: record.rows for key, record in found.items()},
+        {key: (record.path, None) for key, record in found.items()},
+        selections={record.path: recorded_selection(record) for record in records},
+    )
+
+
+def _run_keys(
+    records: Sequence[Record], typed: Sequence[Mapping[str, Any]] = (), runs: Sequence[StoredRun] = ()
+) -> list[Key]:
+    """Return the key of each record. Records of different folders have different keys."""
     configs = [record.config for record in comparable_records(records)]
     differing = _with_default_parameters(of_the_run(differences(configs)[0]), configs)
     # The column `epsilon` is the privacy spent so far. Beside it, the target keeps its full name, gradient.epsilon.
@@ -275,19 +289,18 @@ def results_of(
         arms = [repr([one[i] for name, one in others.items() if name != "seed"]) for i in range(len(records))]
         named = others if len({*zip(arms, map(repr, named["twins"]), strict=True)}) == len({*arms}) else named
     paths = {short(path, [*among, *taken]): path for among in (named, differing) for path in among}
-    found = {
-        key._with_paths(paths.items(), typed[i].items() if typed else ())
-        .shown_as(shown)
-        .followed_by({name: values[i] for name, values in following.items()})
-        .joining(_joined(named, differing, i)): records[i]
-        for i, (key, shown) in enumerate(zip(*(_keys(records, one, taken) for one in (differing, named)), strict=True))
-    }
-    found = dict(zip(with_tuned_values(named_keys([*found], runs), runs), found.values(), strict=True))
-    return Results(
-        {key: record.rows for key, record in found.items()},
-        {key: (record.path, None) for key, record in found.items()},
-        selections={record.path: recorded_selection(record) for record in records},
-    )
+    folders = [record.path for record in records]
+    # Folders tell runs apart only where neither their settings nor their names do.
+    for by_folder in (False, True):
+        keys, printed = (_keys(settings, taken, folders, by_folder) for settings in (differing, named))
+        for i, key in enumerate(keys):
+            key = key._with_paths(paths.items(), typed[i].items() if typed else ()).shown_as(printed[i])
+            key = key.followed_by({name: values[i] for name, values in following.items()})
+            keys[i] = key.joining(_joined(named, differing, i))
+        keys = with_tuned_values(named_keys(keys, runs), runs)
+        if _tell_apart(keys, folders) and _tell_apart([Key(**dict(key.shown)) for key in keys], folders):
+            break
+    return keys
 
 
 def _with_default_parameters(
@@ -361,11 +374,18 @@ def _following(
     return found | scaled_rates(configs)
 
 
-def _keys(records: Sequence[Record], differing: Mapping[str, Sequence[Any]], taken: Sequence[str]) -> list[Key]:
+def _keys(
+    differing: Mapping[str, Sequence[Any]], taken: Sequence[str], folders: Sequence[Path], by_folder: bool
+) -> list[Key]:
     names = {name: short(name, [*differing, *taken]) for name in differing}
     keys = [
-        Key(**{names[name]: hashable(values[i]) for name, values in differing.items()}) for i in range(len(records))
+        Key(**{names[name]: hashable(values[i]) for name, values in differing.items()}) for i in range(len(folders))
     ]
-    if len(set(map(str, keys))) < len(keys):
-        keys = [Key(**dict(key.settings), folder=str(record.path)) for key, record in zip(keys, records, strict=True)]
+    if by_folder and not _tell_apart(keys, folders):
+        keys = [Key(**dict(key.settings), folder=str(folder)) for key, folder in zip(keys, folders, strict=True)]
     return keys
+
+
+def _tell_apart(keys: Sequence[Key], folders: Sequence[Path]) -> bool:
+    """Return True unless runs in different folders have keys that print alike, or are equal as 0 and 0.0 are."""
+    return all(count_groups([column]) == count_groups([column, folders]) for column in (keys, [*map(str, keys)]))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass
 from itertools import chain
 from typing import Any
@@ -194,7 +194,7 @@ def _following_settings(keys: Sequence[Key], settings: Columns, recorded: _Recor
 
 def _may_rename(keys: Sequence[Key], recorded: _Recorded, swept: _Swept) -> bool:
     """Return True if the names may replace the keys' own settings, and not only those that tables show."""
-    if swept.preferred_names:
+    if swept.preferred_names or len({*keys}) < len(keys):
         return True
     # Programs unpack loaded keys, so these keep their settings if they are readable, or if a keyword spells one.
     collides = any(setting_name(keys, name) in dict(keys[0].settings) for name in swept.names)
@@ -225,7 +225,7 @@ def _ambiguous(names: Sequence[Any], recorded: Sequence[Any]) -> set[Any]:
 
 def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns, preferred: set[str]) -> _Swept:
     """Return the settings that calls have swept."""
-    arms = [repr([pair for pair in key.settings if not pair[0].endswith(SEED)]) for key in keys]
+    arms = [tuple(pair for pair in key.settings if not pair[0].endswith(SEED)) for key in keys]
     calls = _calls(runs)
     objects = {path.partition(".")[0] for _, path in keys[0].paths if is_opaque(path)}
     swept, names = {}, []
@@ -243,10 +243,19 @@ def _swept(keys: Sequence[Key], runs: Sequence[StoredRun], recorded: Columns, pr
         if name not in preferred and len({*values} - {None}) < 2 and (not texts or len({*known}) < 2):
             continue
         values = [other if value is None else value for value, other in zip(values, known, strict=True)]
-        if _decide([arms], values):  # otherwise it stands for the seed, over which tables average
+        # A name that differs within an arm stands for the seed, over which tables average.
+        if _decide([arms], _names_of_equal_runs(keys, values)):
             swept[name] = values
             names.append(name)
     return _Swept(swept, names, preferred)
+
+
+def _names_of_equal_runs(keys: Sequence[Key], names: Sequence[Any]) -> list[frozenset[Any]]:
+    """Return for each run the names of all runs with its recorded settings."""
+    by_key = defaultdict(set)
+    for key, name in zip(keys, names, strict=True):
+        by_key[key].add(name)
+    return [frozenset(by_key[key]) for key in keys]
 
 
 def _calls(runs: Sequence[StoredRun]) -> list[int]:
@@ -296,14 +305,14 @@ def _is_repr(text: str) -> bool:
     return is_component or bool(REPR.search(text))
 
 
-def _latest_names(values: Sequence[Any], arms: Sequence[str], calls: Sequence[int]) -> list[Any]:
+def _latest_names(values: Sequence[Any], arms: Sequence[Hashable], calls: Sequence[int]) -> list[Any]:
     """Return one setting's names after renaming: a later call's name for a value holds for earlier runs too."""
     by_call = defaultdict(list)
     for i in sorted(range(len(calls)), key=lambda i: -calls[i]):
         if values[i] is not None:
             by_call[calls[i]].append(i)
     latest = [*values]
-    by_arm: dict[str, Any] = {}
+    by_arm: dict[Hashable, Any] = {}
     for call in by_call.values():
         renamed = {values[i]: by_arm[arms[i]] for i in call if arms[i] in by_arm and isinstance(values[i], str)}
         for i in call:

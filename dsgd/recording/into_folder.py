@@ -31,6 +31,7 @@ from dsgd.recording.stored.opening import (
     parameter_names,
     partial_run,
     rebuild_run,
+    recorded_sizes,
     result_of,
     with_rules,
 )
@@ -167,6 +168,7 @@ def _result(opened: OpenRun, leaves: Mapping[str, Tensor] | None = None) -> Resu
     facts["data_sha256"] = summary.get("data_sha256") or ""
     facts["folder"] = path.resolve()
     facts["model_record"] = opened.evidence.model_record
+    facts["sizes"] = recorded_sizes(summary)
     facts["read_run"] = partial(partial_run, path.resolve())
     if (path / TWINS).is_file():
         facts["twin_params"] = read_leaves(path / TWINS)

@@ -9,7 +9,6 @@ In format 2 they are in shards on shared storage, which the manifest lists, in p
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
@@ -22,6 +21,11 @@ from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.state import Memory, State, named_tensors, tensor_name
 from dsgd.errors import InputError, UserError
 from dsgd.recording.identity import Numbers, recorded_identity
+from dsgd.storage.checkpoint_files import FOLDER as FOLDER
+from dsgd.storage.checkpoint_files import STATE as STATE
+from dsgd.storage.checkpoint_files import TENSORS as TENSORS
+from dsgd.storage.checkpoint_files import generations as generations
+from dsgd.storage.checkpoint_files import step_of as step_of
 from dsgd.storage.files import naming, not_written
 from dsgd.storage.manifest import Damaged, check_files, manifest_of, remove, sealing
 from dsgd.storage.mirror import Mirror, mirror_of
@@ -34,10 +38,8 @@ from dsgd.training.engine.simulation import World
 if TYPE_CHECKING:
     from torch import Tensor
 
-FOLDER = "checkpoints"
 FORMAT, SHARDED = 1, 2
 KEPT = 3  # checkpoints
-TENSORS, STATE = "replicas.safetensors", "state.json"
 
 Place = tuple[str, ...]
 Tell = Callable[[str], None]
@@ -130,17 +132,6 @@ def make_way(run_folder: Path, damaged: Iterable[Path] = ()) -> bool:
     if spare:
         remove(spare[0])
     return bool(spare) and not spare[0].exists()
-
-
-def generations(run_folder: Path) -> list[Path]:
-    """List a run's checkpoints, oldest first, damaged ones included."""
-    found = (run_folder / FOLDER).glob("ckpt-*")
-    return sorted((path for path in found if re.fullmatch(r"ckpt-\d+", path.name)), key=step_of)
-
-
-def step_of(path: Path) -> int:
-    """Return the step in a checkpoint's name."""
-    return int(path.name.removeprefix("ckpt-"))
 
 
 def latest(

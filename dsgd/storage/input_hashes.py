@@ -6,9 +6,10 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
+from dsgd.storage.checkpoint_files import STATE, TENSORS, is_checkpoint_file
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.inputs import FOLDER, Names, copy_into, copy_of, is_large
-from dsgd.storage.manifest import Damaged, file_digest
+from dsgd.storage.manifest import MANIFEST, Damaged, file_digest
 from dsgd.storage.model_record import MODEL_RECORD, write_model_record
 
 INPUT_HASHES = "inputs.json"
@@ -16,6 +17,7 @@ INPUT_HASHES = "inputs.json"
 
 def copy_with_hashes(folder: Path, names: Names) -> None:
     """Copy the user's files into a run's folder, and record their hashes."""
+    names = _with_checkpoint_descriptions(names)
     copies = [copy_of(folder, name) for file, name in names.items() if not is_large(file)]
     if not copies:
         return
@@ -26,6 +28,16 @@ def copy_with_hashes(folder: Path, names: Names) -> None:
     copy_into(folder, names)
     copies += _copy_model_records(folder, names)
     _write(folder, others | {copy: file_digest(copy) for copy in copies})
+
+
+def _with_checkpoint_descriptions(names: Names) -> Names:
+    """Add the files without which a checkpoint's tensors cannot be read."""
+    completed = dict(names)
+    for file, name in names.items():
+        if is_checkpoint_file(Path(file)):
+            for beside in (STATE, MANIFEST):
+                completed[file.removesuffix(TENSORS) + beside] = name.removesuffix(TENSORS) + beside
+    return completed
 
 
 def _copy_model_records(folder: Path, names: Names) -> list[Path]:

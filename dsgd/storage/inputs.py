@@ -17,6 +17,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from dsgd.platforms import on_windows
+from dsgd.storage.checkpoint_files import is_checkpoint_file
 from dsgd.storage.files import flush_file, naming
 
 FOLDER = "inputs"
@@ -89,8 +90,8 @@ def _copy_beside(run_folder: Path, file: str, name: str) -> Path | None:
 
 
 def is_large(file: str) -> bool:
-    """True if a file is too large to copy."""
-    return os.path.getsize(file) > MOST_BYTES
+    """True if a file is too large to copy. A checkpoint never is, since its run will delete it."""
+    return os.path.getsize(file) > MOST_BYTES and not is_checkpoint_file(Path(file))
 
 
 def copy_of(run_folder: Path, name: str) -> Path:

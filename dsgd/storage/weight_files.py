@@ -9,16 +9,21 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.ensemble.kernels.batch_norm import running_statistics
+from dsgd.ensemble.modules.tensors import layout_of
+from dsgd.ensemble.params import Layout
+from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED
+from dsgd.storage.checkpoint_files import STATE, TENSORS, is_checkpoint_file, step_of
 from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.inputs import OF_A_RUN, is_run, placed
-from dsgd.storage.manifest import file_digest
+from dsgd.storage.manifest import check_files, file_digest, manifest_of
 from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.node_file import read_node_data
 from dsgd.storage.replica_files import WITH_RECORD
@@ -26,10 +31,11 @@ from dsgd.storage.shards import TensorBytes, in_file_order
 from dsgd.storage.snapshots import BEST, ENSEMBLE, FOLDER, attackers_in, read_leaves, read_metadata
 
 if TYPE_CHECKING:
-    from torch import Tensor
+    from torch import Tensor, nn
 
 SNAPSHOT = re.compile(r"step-(\d+)\.safetensors")
 STATISTICS = ("running_mean", "running_var", "num_batches_tracked")
+PARAMETER_ROWS, BUFFER_ROWS = "ensemble/params", "ensemble/buffers/statistics"  # in a checkpoint
 
 
 @dataclass(frozen=True)
@@ -40,6 +46,7 @@ class WeightFile:
     leaves: Mapping[str, Tensor]
     record: ModelRecord
     step: int
+    attackers: Sequence[int]
 
     def has_replicas(self, tensors: Mapping[str, Tensor]) -> bool:
         """Return True if the file holds replicas of a module with these tensors, and False for a state dict."""
@@ -67,21 +74,25 @@ class WeightFile:
 
     def as_plain_mean(self) -> WeightFile:
         """Return the file as dsgd 0.5 read it. Frozen tensors must stay so, since no checkpoint of a run has them."""
-        left_out = {self.step: attackers_in(self.path)}
+        left_out = {self.step: self.attackers}
         return replace(self, record=replace(self.record, left_out=left_out, running_statistics="mix"))
 
     def is_plain_mean(self) -> bool:
         """Return True if the averaged model is the plain mean of all honest replicas."""
         if self.record.running_statistics == "first" and self.record.buffers:
             return False
-        attackers = attackers_in(self.path)
         if self.record.quarantine:
-            return len(self.record.counted(self.leaves, self.step)) == self.n - len(attackers)
-        return self.record.left_out[self.step] == attackers
+            return len(self.record.counted(self.leaves, self.step)) == self.n - len(self.attackers)
+        return self.record.left_out[self.step] == self.attackers
 
 
-def read_weight_file(path: Path, verify: bool = True) -> WeightFile:
-    """Read a file of initial weights, with the record of its folder. Raise errors as `read_leaves` does."""
+def read_weight_file(path: Path, verify: bool = True, module: nn.Module | None = None) -> WeightFile:
+    """Read a file of initial weights, with the record of its folder. Raise errors as `read_leaves` does.
+
+    A checkpoint does not name its buffers, so its leaves have them only if the `module` is given.
+    """
+    if is_checkpoint_file(path):
+        return _read_checkpoint(path, verify, module)
     leaves = read_leaves(path, verify)
     record = record_beside(path) or ModelRecord(inferred=True)
     step = record.last_step
@@ -93,8 +104,37 @@ def read_weight_file(path: Path, verify: bool = True) -> WeightFile:
     if record.inferred:
         buffers = [name for name in leaves if name in record.buffers or name.endswith(STATISTICS)]
         record = replace(record, buffers=buffers)
-    left_out = {step: attackers_in(path), **record.left_out}
-    return WeightFile(path, leaves, replace(record, left_out=left_out), step)
+    attackers = attackers_in(path)
+    return WeightFile(path, leaves, replace(record, left_out={step: attackers, **record.left_out}), step, attackers)
+
+
+def _read_checkpoint(path: Path, verify: bool, module: nn.Module | None) -> WeightFile:
+    step, record = step_of(path.parent), record_beside(path)
+    if not (path.is_file() and record and step in record.left_out):
+        raise FileNotFoundError(f"{path}: no such checkpoint in a run's folder; expected that folder itself")
+    if verify:
+        check_files(path.parent, manifest_of(path.parent), (TENSORS, STATE))
+    tensors = read_leaves(path, verify=False)
+    stored = json_in(path.with_name(STATE))["layout"]
+    layout = Layout(tuple(stored["names"]), tuple(map(tuple, stored["shapes"])))
+    buffers = {}
+    if module is not None and BUFFER_ROWS in tensors:
+        buffers = _named_buffers(path, tensors[BUFFER_ROWS], module)
+    leaves = {**layout.leaves(tensors[PARAMETER_ROWS]), **buffers}
+    # Without their names, the record still says that there are buffers.
+    names = [*buffers] or [*tensors.keys() & {BUFFER_ROWS}]
+    return WeightFile(path, leaves, replace(record, buffers=names), step, record.left_out[step])
+
+
+def _named_buffers(file: Path, rows: Tensor, module: nn.Module) -> dict[str, Tensor]:
+    """Split the rows (n, numbers) into all running statistics of the module, or into all its buffers."""
+    buffers = dict(module.named_buffers())
+    for names in (running_statistics(module), buffers):
+        layout = layout_of({name: buffers[name] for name in names})
+        if layout.d == rows.shape[1]:
+            return dict(layout.leaves(rows))
+    got = f"{file}, whose unnamed buffers are neither all running statistics nor all buffers of the model"
+    raise InputError(f"pretraining: got {got}; expected that model, or a finished run or a snapshot")
 
 
 def folder_of(file: Path) -> Path | None:
@@ -103,6 +143,8 @@ def folder_of(file: Path) -> Path | None:
         return file.parent
     if file.parent.name == FOLDER and SNAPSHOT.fullmatch(file.name):
         return file.parent.parent
+    if is_checkpoint_file(file):
+        return file.parent.parent.parent
     return None
 
 
@@ -125,7 +167,11 @@ def record_beside(file: Path) -> ModelRecord | None:
     if record and not (record.inferred or expects_record(file)):
         record = None
     if record is None and is_run(folder):
-        return _infer_record(folder)
+        record = _infer_record(folder)
+        if is_checkpoint_file(file):  # unlike a snapshot, it does not name its attackers
+            from dsgd.storage.run_folder import RunFolder  # training needs no YAML
+
+            return replace(record, left_out={step_of(file.parent): RunFolder(folder).attackers})
     return record
 
 

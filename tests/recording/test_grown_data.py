@@ -24,7 +24,7 @@ def train_and_grow(kind, folder, **settings):
     file = folder / ("data.csv" if kind == "table" else "data.txt")
     file.write_text(FILES[kind][0])
     task = {"name": kind, "file": str(file)} | ({"context": 8} if kind == "text" else {})
-    run = dsgd.Run(task=task, n=4, batch_size=4, keep_best="train_loss_mean_model", **settings)
+    run = dsgd.Run(task=task, n=4, batch_size=4, keep_best="test_loss_mean_model", **settings)
     expected = states_of(dsgd.train(run))
     dsgd.train(run, out=folder / "run")
     file.write_text("".join(FILES[kind]))
@@ -39,7 +39,7 @@ def states_of(result):
     ("kind", "settings", "code"),
     [
         ("table", {"steps": 2, "twins": ["centralized"]}, {}),
-        ("table", {"epochs": 1, "attack": {"name": "sign_flip", "nodes": [0]}}, {}),
+        ("table", {"epochs": 1, "attack": {"name": "sign_flip", "attackers": [0]}}, {}),
         ("table", {"steps": 2, "model": network, "running_statistics": "recalibrate"}, {"model": network}),
         ("table", {"steps": 2, "model": network, "plain": True}, {"model": network}),
         ("text", {"steps": 2}, {}),
@@ -59,6 +59,6 @@ def test_a_model_does_not_read_the_data(tmp_path, monkeypatch):
 
 
 def test_a_model_that_holds_its_training_inputs_refuses_other_ones(tmp_path):
-    train_and_grow("table", tmp_path, steps=2, model={"name": "mlp", "norm": "simplified"})
+    train_and_grow("table", tmp_path, steps=2, model="sim_bn")
     with pytest.raises(dsgd.UserError, match=r"^task: got other examples .* put them back"):
         dsgd.load(tmp_path / "run").model()

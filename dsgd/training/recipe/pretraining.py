@@ -29,6 +29,9 @@ from dsgd.errors import KnobError, bad_value, check_least
 from dsgd.models import Model
 from dsgd.models.own import sharing
 from dsgd.models.weights import load_leaves, with_tied_names
+from dsgd.storage.checkpoint_files import STATE, is_checkpoint_file, newest_checkpoint_file
+from dsgd.storage.files import json_in, read_if_intact
+from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.snapshots import ENSEMBLE, snapshot_path
 from dsgd.storage.weight_files import WeightFile, expects_record, folder_of, read_weight_file, summary_beside
 from dsgd.training.recipe.saved_weights import frozen_tensors, inferred_state, recorded_state
@@ -168,11 +171,11 @@ def _trained(start: _Start) -> dict[str, Tensor]:
 
 @dataclass(frozen=True)
 class Saved:
-    """Initial weights from a finished run, or from a state dict in a safetensors file.
+    """Initial weights from another run, or from a state dict in a safetensors file.
 
     All replicas start from that run's `result.model()`, which is its last model also with `keep_best`. Parameters
     that are local in both runs stay with their node. With `starts=own`, replica j starts from `result.model(j)`.
-    Named clients get the replica of their name.
+    Named clients get the replica of their name. An unfinished run gives the replicas of its newest checkpoint.
 
     - `path`: the run's folder, its `best.safetensors`, or the file of a state dict
     - `step`: take the run's snapshot after so many steps instead of its final replicas
@@ -185,7 +188,7 @@ class Saved:
         """Name the file itself, of which a run keeps a copy."""
         path = Path(self.path)
         if path.is_dir():
-            file = path / ENSEMBLE if self.step is None else snapshot_path(path, self.step)
+            file = _last_replicas(path) if self.step is None else snapshot_path(path, self.step)
             object.__setattr__(self, "path", str(file))
             object.__setattr__(self, "step", None)
         elif self.step is not None:
@@ -200,8 +203,11 @@ class Saved:
         return (Path(self.path),)
 
     def data_sha256(self) -> str:
-        """Return the hash of the data on which the weights were trained; empty outside a finished run's folder."""
-        return str(summary_beside(Path(self.path)).get("data_sha256") or "")
+        """Return the hash of the data on which the weights were trained; empty outside a run's folder."""
+        if is_checkpoint_file(path := Path(self.path)):
+            state = read_if_intact(json_in, path.with_name(STATE)) or {}
+            return str(state.get("origin", {}).get("data", ""))
+        return str(summary_beside(path).get("data_sha256") or "")
 
     def start(self, model: Model, data: DataSet, seed: int, *whose: Key) -> nn.Module:
         """Return the model with the saved weights: the averaged model, or a replica."""
@@ -211,7 +217,7 @@ class Saved:
         module = Scratch().start(model, data, seed)
         random, unsaved = _random_tensors(module, Scratch().start(sharing(model), data, seed + 1))
         # Every run first builds the common start, which checks the hash once for all replicas.
-        file = read_weight_file(Path(self.path), verify=replica is None)
+        file = read_weight_file(Path(self.path), verify=replica is None, module=module)
 
         state = file.leaves
         if file.has_replicas(tensors_of(module)):
@@ -230,6 +236,14 @@ class Saved:
             raise KnobError("path", f"got {got}; expected {wanted}")
         load_leaves(module, state, file.path)
         return module
+
+
+def _last_replicas(folder: Path) -> Path:
+    """Return the file of a run's final replicas, or that of its newest checkpoint if it has not ended."""
+    final = folder / ENSEMBLE
+    if final.exists() or state_of(summary_beside(final)) in RESULTS:
+        return final
+    return newest_checkpoint_file(folder) or final
 
 
 def _random_tensors(module: nn.Module, other: nn.Module) -> tuple[set[str], set[str]]:

@@ -113,7 +113,9 @@ def large_frozen(module: nn.Module, record: ModelRecord, sources: Sequence[Path]
         if not wanted:
             break
         with suppress(OSError, ValueError):  # the next source may be intact
-            offered = tensors_of(module) if source is None else _tensors_in(read_weight_file(source), module)
+            offered = (
+                tensors_of(module) if source is None else _tensors_in(read_weight_file(source, module=module), module)
+            )
             for name in wanted:
                 if name in offered and _has_sketch(offered[name], record.sketches[name]):
                     large[name] = offered[name].detach()
@@ -211,7 +213,7 @@ def _inherited(module: nn.Module, file: WeightFile, names: Collection[str]) -> d
         if not file.began_from(source):
             wanted = f"the unchanged {source}, from which that run began"
             raise InputError(f"pretraining: got {file.path} without {listed(sorted(names))}; expected {wanted}")
-        inherited = _tensors_in(read_weight_file(source), module) | inherited
+        inherited = _tensors_in(read_weight_file(source, module=module), module) | inherited
     return {name: inherited[name] for name in names if name in inherited}
 
 

@@ -44,7 +44,8 @@ def keep_local_parameters(run: Run, network: Network, replicas: Sequence[int], m
     """Overwrite the local tensors in these replicas' initial rows by those of the same nodes in the saved run."""
     if not (isinstance(run.pretraining, Saved) and run.local_parameters):
         return
-    file = read_weight_file(Path(run.pretraining.path), verify=False)  # the network's start has checked the hash
+    # The network's start has checked the hash.
+    file = read_weight_file(Path(run.pretraining.path), verify=False, module=network.module)
     rows = {**network.layout.leaves(matrix), **network.statistics_layout.leaves(buffers)}
     names = [name for name in staying_local(run, file) if name in rows]
     if names and type(run.pretraining) is not Saved:  # a tensor that a subclass has edited stays as it is

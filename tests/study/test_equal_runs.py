@@ -13,7 +13,7 @@ def ablation(zero):
     return {
         "default": RUN,
         "no noise": RUN.with_settings(gradient_noise=zero),
-        "noisy": RUN.with_settings(gradient_noise=1),
+        "noisy": RUN.with_settings(gradient_noise=1.0),
     }
 
 
@@ -56,3 +56,12 @@ def test_two_single_runs_with_0_and_0_0_are_told_apart_by_folder(tmp_path):
         dsgd.train(run, out=tmp_path / name)
     loaded = dsgd.load_runs(tmp_path / "default", tmp_path / "no noise")
     assert [key["folder"] for key in loaded] == [str(tmp_path / "default"), str(tmp_path / "no noise")]
+
+
+def test_equal_runs_keep_their_names_when_a_command_extends_them(dsgd_command, tmp_path):
+    dsgd.sweep(ablation(0.0), out=tmp_path)
+    code, _, err = dsgd_command("resume", str(tmp_path), "steps=4")
+    assert code == 0, err
+    with pytest.warns(UserWarning, match="replaced"):
+        loaded = dsgd.load_runs(tmp_path)
+    assert [(key["run"], rows[-1]["step"]) for key, rows in loaded.items()] == [(name, 4) for name in ablation(0)]

@@ -51,6 +51,7 @@ from dsgd.study.run_store import (
     job_kind,
     read_requests,
     read_store,
+    with_all_keys,
 )
 from dsgd.study.sweeps.jobs import check_job, execute, kept_runs
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds, require_entry
@@ -182,7 +183,7 @@ class Resume:
     def continue_runs(self) -> list[Swept]:
         """Execute a sweep for each request that has runs to train, from the configurations in the index."""
         by_request: dict[int, list[StoredRun]] = {}
-        for run in sorted(read_store(self.folder).runs, key=lambda run: run.request.order):
+        for run in sorted(with_all_keys(read_store(self.folder).runs), key=lambda run: run.request.order):
             if run.entry.name == self.only if self.only else run.state not in ("replaced", "unsupported"):
                 by_request.setdefault(id(run.request), []).append(run)
         if not any(runs[0].entry.digest for runs in by_request.values()):

@@ -426,10 +426,16 @@ def test_a_table_tells_the_versions_of_an_edited_class(component):
 
     assert "Mine" not in sweep([0, 1, 2])
     project.write("helper", "return 1", "return 2")
-    table = sweep([0])
+    assert "ours (earlier)" in sweep([0])
+    assert "earlier" not in sweep([0, 1, 2])
+
+    project.restore()
+    dsgd.sweep(project.run(), seed=[0, 1], out="alone")
+    project.write("helper", "return 1", "return 2")
+    dsgd.sweep(project.run(), seed=[0], out="alone")
+    table = str(dsgd.load_runs("alone").tabulate("consensus_distance"))
     assert "Mine (current)" in table
     assert "Mine (earlier)" in table
-    assert "earlier" not in sweep([0, 1, 2])
 
 
 def test_the_seeds_of_an_earlier_release_stay_beside_new_ones(monkeypatch):

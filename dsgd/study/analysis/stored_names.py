@@ -33,6 +33,7 @@ from dsgd.study.run_store import EQUIVALENCE, StoredRun, read_requests
 
 Columns = dict[str, list[Any]]  # settings with a value for each run
 
+EARLIER = re.compile(r"\bearlier(?: \d+)?")  # a version of edited code
 REPR = re.compile(r"\n|<(function|class) | object>|Graph .*with \d+ nodes and \d+ edges$")
 
 
@@ -287,7 +288,7 @@ def _calls(runs: Sequence[StoredRun]) -> list[int]:
 
 
 def _with_one_meaning(names: Sequence[Any], setting: str, recorded: Columns, calls: Sequence[int]) -> list[Any]:
-    """Return one setting's names. If a later call has given `a` to another value, the earlier one is `a (call 1)`."""
+    """Return one setting's names. An earlier call's `a` for another value is `a (call 1)`, or `a (earlier)`."""
     columns = [
         values
         for other, values in recorded.items()
@@ -298,8 +299,14 @@ def _with_one_meaning(names: Sequence[Any], setting: str, recorded: Columns, cal
     distinct = [*names]
     for i in sorted(range(len(names)), key=lambda i: -calls[i]):
         if isinstance(name := names[i], str):
-            label = f"{name} (call {calls[i]})" if meanings[name] else name
-            distinct[i] = meanings[name].setdefault(tuple(values[i] for values in columns), label)
+            meaning = tuple(values[i] for values in columns)
+            labels = [
+                name,
+                *(f"{name} ({word})" for word in EARLIER.findall(repr(meaning))),
+                f"{name} (call {calls[i]})",
+            ]
+            label = next((label for label in labels if label not in meanings[name].values()), labels[-1])
+            distinct[i] = meanings[name].setdefault(meaning, label)
     return distinct
 
 

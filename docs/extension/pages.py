@@ -32,6 +32,7 @@ PART = re.compile(r"^(<!-- made: ([^>]+?) -->)\n.*?^(<!-- end of made -->)$", re
 SHEET = ROOT / "docs" / "pictures" / "graphs.svg"
 MODULES = {
     setting_lists.PATH: setting_lists.module,
+    setting_lists.FIRST_DEFAULTS: setting_lists.first_defaults,
     signatures.ARGUMENTS: signatures.arguments_module,
     signatures.STUB: signatures.stub,
 }

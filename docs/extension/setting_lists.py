@@ -1,16 +1,19 @@
 """Write the lists of settings for the code that lies below `Run`, or must not load it."""
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
 from docs.extension.source import ROOT
+from dsgd.storage.first_defaults import FILE as FIRST_DEFAULTS
+from dsgd.training.provenance.stored_configs import present_defaults
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
 
 PATH = ROOT / "dsgd" / "storage" / "later_settings.py"
 HEAD = '''"""Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
 
-from typing import Any
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 
 '''
 ROLES = {"LENGTHS": "length", "OF_EVALUATION": "evaluation", "OF_SINGLE_RUNS": "execution", "OF_MESSAGES": "messages"}
@@ -26,11 +29,16 @@ def module() -> str:
 
     defaults = Run().describe()
     lines.append(f"DEFAULT_LR = {defaults['learning_rate']['lr']!r}")
-    lines.append("# Settings that a stored configuration may lack, with the values that its run had.")
-    lines += _dictionary(
-        "LATER_SETTINGS: dict[str, Any]", {name: defaults[name] for name in settings_with(Run, "since")}
-    )
+    lines.append("LATER_SETTINGS = FIRST_SETTINGS")
     return HEAD + "\n".join(lines).replace("'", '"') + "\n"
+
+
+def first_defaults() -> str:
+    """Return the record of first defaults, with today's default for each key that it lacks."""
+    recorded = json.loads(FIRST_DEFAULTS.read_text(encoding="utf-8"))
+    recorded |= {key: value for key, value in present_defaults().items() if key not in recorded}
+    lines = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in recorded.items())
+    return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
 def _dictionary(target: str, values: Mapping[str, Any]) -> list[str]:

@@ -30,6 +30,7 @@ from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.lost_values import states_n, warn_of_overrides
+from dsgd.training.settings.named_settings import NAMED, named_paths
 from dsgd.training.settings.optimizer_rate import warn_of_default_rate
 from dsgd.training.settings.parameters import with_preset_components
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
@@ -211,7 +212,9 @@ def _run(given: Mapping[str, Any]) -> Run:
     if problems:
         raise ConfigError(*problems)
     warn_of_default_rate(given, values.get("optimizer"))
-    return Run(**values)
+    run = Run(**values)
+    vars(run)[NAMED] = named_paths(given)
+    return run
 
 
 def _refusals(values: Mapping[str, Any]) -> list[str]:

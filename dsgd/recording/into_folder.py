@@ -24,6 +24,7 @@ from dsgd.recording.resumed import in_unit_of
 from dsgd.recording.resumed import resume as resume_run
 from dsgd.recording.saved_module import check_saved_weights
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.kept_defaults import with_folder_defaults
 from dsgd.recording.stored.opening import (
     OpenRun,
     keep_rules,
@@ -72,7 +73,9 @@ def train_into(
 ) -> Result:
     """Train a run in a new folder; with `resume`, train what is left of it where the folder holds it already."""
     check_trackers(listeners.track)
-    opened = open_run(path, in_unit_of(path, run)) if resume and has_config(path) else None
+    opened = None
+    if resume and has_config(path):
+        opened = open_run(path, in_unit_of(path, with_folder_defaults(path, run)))
     run = opened.run if opened else with_rules(run, old=False)  # it may be the run of an old result
     if listeners.progress or run.network_decides:
         say_workload([run])
@@ -107,7 +110,7 @@ def load(folder: str | Path, run: Run | None = None) -> Result:
             code["loss"] = run.loss
         return with_network(result_in(path, None, code), path, run)
     _check_finished(path)
-    opened = open_run(path, run)
+    opened = open_run(path, with_folder_defaults(path, run))
     result = _result(opened)
     require(replace(opened, saved=result.params), Purpose.LOAD)
     return with_network(result, path, opened.run)

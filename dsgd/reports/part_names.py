@@ -10,7 +10,7 @@ from typing import Any
 
 from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
-from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import OF_MESSAGES as OF_MESSAGES
 
 NETWORK, COMPRESSOR = "network", "algorithm.compressor"
@@ -155,8 +155,8 @@ def part_name(part: Any, others: Sequence[Any] = (), by_name: bool = False) -> s
 
 def named_in(config: Mapping[str, Any]) -> dict[str, str]:
     """Name a run's links, attack and aggregation by their keys, unless they are the default ones."""
-    parts = {key: config[key] for key in OF_MESSAGES if config.get(key) and key in LATER_SETTINGS}
-    return {key: name for key, part in parts.items() if (name := part_name(part)) != part_name(LATER_SETTINGS[key])}
+    parts = {key: config[key] for key in OF_MESSAGES if config.get(key) and key in FIRST_SETTINGS}
+    return {key: name for key, part in parts.items() if (name := part_name(part)) != part_name(FIRST_SETTINGS[key])}
 
 
 def compressor_in(config: Mapping[str, Any]) -> str:
@@ -188,7 +188,7 @@ def _single_name(part: Mapping[str, Any], everyone: Sequence[Mapping[str, Any]],
 
 
 def _at(config: Mapping[str, Any], path: str) -> Any:
-    found: Any = LATER_SETTINGS | dict(config)
+    found: Any = FIRST_SETTINGS | dict(config)
     for name in path.split("."):
         found = found.get(name) if isinstance(found, dict) else None
     return found

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.code_labels import code_labels
-from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
+from dsgd.storage.first_defaults import FIRST_SETTINGS
+from dsgd.storage.later_settings import OF_EVALUATION
 from dsgd.storage.run_record import flat
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ def differences(configs: Sequence[Mapping[str, Any]]) -> tuple[dict[str, list[An
     if any("plugins" in config for config in configs):
         labels = code_labels(configs)
         configs = [{**config, "plugins": label or None} for config, label in zip(configs, labels, strict=True)]
-    later = {name: value for name, value in LATER_SETTINGS.items() if any(name in config for config in configs)}
+    later = {name: value for name, value in FIRST_SETTINGS.items() if any(name in config for config in configs)}
     flattened = [flat({**config, **{k: v for k, v in later.items() if k not in config}}) for config in configs]
     named = {name for config in flattened for name in config if name.endswith(".name")}
     for config in flattened:  # a part may be a name in one configuration, and have parameters in another

@@ -86,6 +86,7 @@ class RunFolder:
         attackers: Sequence[int] = (),
         digests: Mapping[str, str] | None = None,
         local_steps: int | None = None,
+        defaults: Mapping[str, Any] | None = None,
     ) -> RunFolder:
         """Create a run's folder.
 
@@ -102,6 +103,7 @@ class RunFolder:
             attackers: The run's attackers, of which the configuration may have only the number.
             digests: Those of the working directory and of the data, for a resume.
             local_steps: The steps of a round, which the configuration of a run with `local_epochs` lacks.
+            defaults: Today's defaults that differ from the first ones, for a resume after they have changed again.
 
         Raises:
             FileExistsError: `path` exists and is not an empty folder.
@@ -126,6 +128,8 @@ class RunFolder:
             length = {} if (unit := unit_of(plain)) == "steps" else {unit: plain[unit], "steps": steps}
             if plain.get("local_steps", 1) is None:
                 length["local_steps"] = local_steps
+            if defaults:
+                length["defaults"] = defaults
             folder.event("started", **length, **({ATTACKERS: [*attackers]} if attackers else {}), **(digests or {}))
         except OSError:
             shutil.rmtree(folder.path / INPUTS, ignore_errors=True)

@@ -108,13 +108,15 @@ class JobRecord:
     kind: str
     command: list[str]
     description: dict[str, Any]
+    defaults: dict[str, Any] = field(default_factory=dict)  # those that differed from the first ones when it began
 
 
 def read_job(folder: Path, request: Request) -> JobRecord | None:
     """Return the job behind a request; None if its file is missing or damaged."""
     with suppress(OSError, ValueError, TypeError, KeyError):
         content = json_in(request.place_in(folder) / JOB)
-        return JobRecord(str(content["kind"]), [*map(str, content["command"])], dict(content["description"]))
+        kind, command = str(content["kind"]), [*map(str, content["command"])]
+        return JobRecord(kind, command, dict(content["description"]), dict(content.get("defaults", {})))
     return None
 
 

@@ -20,8 +20,9 @@ from typing import Any, Literal
 from dsgd.errors import ConfigError, OtherFormat
 from dsgd.reports.code_labels import code_labels
 from dsgd.storage.files import json_in, writable
-from dsgd.storage.later_settings import LATER_SETTINGS, OF_EVALUATION
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
+from dsgd.storage.later_settings import OF_EVALUATION
 from dsgd.storage.locks import is_locked, refuse_busy
 from dsgd.storage.log_check import check_log
 from dsgd.storage.run_folder import (
@@ -195,7 +196,7 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
         check_format(path)
         if config is not None:
             # An earlier release has not written the settings that came later, nor the plug-ins of another command.
-            needed = {name for name, value in config.items() if value != LATER_SETTINGS.get(name)}
+            needed = {name for name, value in config.items() if value != FIRST_SETTINGS.get(name)}
             is_config = True
             if needed - {"plugins", "network", *read_config(path)}:
                 raise ValueError(f"{path / CONFIG}: got an incomplete configuration; expected that of the run")
@@ -408,10 +409,11 @@ def _settings(config: Mapping[str, Any], ignored: Collection[str]) -> dict[str, 
 def _completed(config: Mapping[str, Any], ignored: Collection[str] = ()) -> dict[str, Any]:
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.recording.job import BESIDE_RUN
-    from dsgd.training.provenance.stored_configs import completed
+    from dsgd.training.provenance.stored_configs import completed_setting
 
-    settings = {**LATER_SETTINGS, **config}
-    return completed({name: one for name, one in settings.items() if name not in ignored and name not in BESIDE_RUN})
+    settings = {**FIRST_SETTINGS, **config}
+    names = [name for name in settings if name not in ignored and name not in BESIDE_RUN]
+    return {name: completed_setting(name, settings[name]) for name in names}
 
 
 def _text(value: Any) -> str:

@@ -287,11 +287,11 @@ def _answer(job: StudyJob, trainer: Trainer, before: Mapping[str, Any]) -> dict[
     from dsgd.study.setting import setting_line
 
     began = time.perf_counter()
-    runs = job.study.runs(job.settings)
+    runs = trainer.with_defaults(job.study.runs(job.settings))
     folders, trained = _trained(job, runs, trainer)
     traits = declared(StudyTraits, job.study)
     for later, repeated in ((traits.more_runs, True), (traits.runs_after, False)):
-        while later and (further := _further(job, later, folders, runs)):
+        while later and (further := trainer.with_defaults(_further(job, later, folders, runs))):
             more, trained_then = _trained(job, further, trainer)
             runs, folders, trained = {**runs, **further}, folders | more, trained + trained_then
             if not repeated:

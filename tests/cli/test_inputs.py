@@ -121,10 +121,10 @@ def test_copies_of_two_runs_that_have_one_name_stay_apart(tmp_path, monkeypatch)
     for part, run in (("graph", "a"), ("weights", "b")):
         Path("net.json").write_text(run)
         RunFolder.create(run, {part: "net.json"}, device="cpu", files=[Path("net.json")])
-        config |= content_of(Path(run, "config.yaml"))
+        config[part] = content_of(Path(run, "config.yaml"))[part]
     RunFolder.create("c", config, device="cpu", files=[Path(name) for name in config.values()])
     found = content_of(Path("c/config.yaml"))
-    assert {part: Path(name).read_text() for part, name in found.items()} == {"graph": "a", "weights": "b"}
+    assert {part: Path(found[part]).read_text() for part in config} == {"graph": "a", "weights": "b"}
 
 
 def test_a_folder_that_finds_no_room_is_left_empty(tmp_path):

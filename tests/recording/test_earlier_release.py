@@ -63,9 +63,7 @@ def test_a_table_with_an_own_module_is_the_same_run(capsys):
 
 def test_every_stored_part_is_completed_to_what_is_written_today():
     today = dsgd.load("table").run.describe()
-    assert {name: value for name, value in completed(STORED).items() if name in today} == {
-        name: value for name, value in today.items() if name in STORED
-    }
+    assert {name: completed(STORED)[name] for name in today} == today | {"algorithm": {"name": "consensus"}}
 
 
 def test_future_parameters_and_inner_parts_are_completed_but_no_namesake(own_parts):
@@ -80,10 +78,11 @@ def test_future_parameters_and_inner_parts_are_completed_but_no_namesake(own_par
 
     namesake = {"name": "mlp", "sha256": "0", "smooth": False}
     found = completed({"metrics": [{"name": "grown", "every": 3}], "model": namesake})
-    assert found == {"metrics": [{"name": "grown", "every": 3, "later": [1, 2]}], "model": namesake}
+    assert (found["metrics"], found["model"]) == ([{"name": "grown", "every": 3, "later": [1, 2]}], namesake)
     table = {name: value for name, value in STORED["task"].items() if name != "partition"}
     inner = completed({"pretraining": {"name": "pretrained", "data": table}})["pretraining"]["data"]
-    assert inner == completed({"task": table})["task"] != table
+    assert inner | {"partition": {"name": "iid"}} == completed({"task": table})["task"]
+    assert inner != table
 
 
 def test_seeds_of_two_releases_differ_in_the_seed_alone(dsgd_command):

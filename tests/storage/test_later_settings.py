@@ -3,12 +3,11 @@
 from pathlib import Path
 
 import pytest
-from packaging.version import Version
 
 import dsgd
 from docs.extension import setting_lists
 from dsgd.reports.settings import differences
-from dsgd.storage.later_settings import LATER_SETTINGS
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.run_record import read_record
 from dsgd.training.settings.choices import settings_with
 
@@ -19,23 +18,14 @@ def test_the_generated_lists_are_current():
     assert setting_lists.PATH.read_text(encoding="utf-8") == setting_lists.module(), "run `make reference`"
 
 
-@pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])
-def test_a_release_lacks_the_settings_that_are_declared_as_later(folder):
-    assert dsgd.Run().describe().keys() - read_record(folder).config.keys() == settings_after(folder.parts[-3])
+def test_every_default_is_recorded():
+    assert setting_lists.FIRST_DEFAULTS.read_text("utf-8") == setting_lists.first_defaults(), "run `make reference`"
 
 
 @pytest.mark.parametrize("key", ["digest", "yields_name"])
 def test_a_new_setting_spares_old_checkpoints_and_subclasses(key):
-    assert settings_after("0.3") <= settings_with(dsgd.Run, key).keys()
-
-
-def settings_after(release):
-    return {name for name, since in settings_with(dsgd.Run, "since").items() if Version(since) > Version(release)}
-
-
-def test_every_setting_since_the_first_release_is_listed_with_its_default():
-    first = read_record(FINISHED[0]).config
-    assert {name: value for name, value in dsgd.Run().describe().items() if name not in first} == LATER_SETTINGS
+    assert FINISHED[2].parts[-3] == "0.3.0"
+    assert FIRST_SETTINGS.keys() - read_record(FINISHED[2]).config.keys() <= settings_with(dsgd.Run, key).keys()
 
 
 @pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])

@@ -3,6 +3,7 @@
 import shlex
 from argparse import ArgumentError, ArgumentParser
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from dsgd.cli.train import equivalence, study, sweep, tune
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import key_of
 from dsgd.errors import ConfigError
+from dsgd.recording.stored.kept_defaults import with_defaults
 from dsgd.storage.run_index import Request
 from dsgd.study.runner import StudyJob
 from dsgd.study.sweeps.jobs import Job
@@ -41,6 +43,9 @@ def old_job(words: Sequence[str], folder: Path, request: Request) -> tuple[Job[A
     settings = read_settings(arguments, options["model"], options["data"], options["loss"], recorded=request.configs)
     execution, _ = with_overrides(execution | settings.content, settings.sweep.fixed())
     points, skipped = sweep.points_of(settings, options["skip_unsupported"])
+    for index, point in enumerate(points):
+        run = with_defaults(point.config.run, {}, [entry.config for entry in request.entries])
+        points[index] = replace(point, config=replace(point.config, run=run))
     if words[1] == "equivalence":
         return equivalence.job_of(settings, points, options), execution
     if words[1] == "tune":

@@ -58,6 +58,7 @@ from dsgd.study.sweeps.sweep import SweepJob, Swept
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.tuning_job import TuningJob
 from dsgd.training.provenance.plugins import named
+from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.settings.run_fields import read_task
 from dsgd.training.task import TASKS
 
@@ -153,6 +154,7 @@ class Resume:
         # A tuning or a study requests its runs in several rounds, but an equivalence all at once.
         rounds = [last] if self.kind == "equivalence" else requests
         recorded = RecordedRounds(store, rounds, remedy, source, ignored_overrides(words, last))
+        recorded.defaults = record.defaults if record else {}
         # With more steps, a sweep of dsgd 0.3 asks for new runs.
         outcome = execute(
             job, self.folder, self._execution(options, words, last), recorded=None if self.is_longer else recorded
@@ -264,7 +266,8 @@ def _config(run: StoredRun, overrides: Sequence[str], again: str) -> Config:
     entry, request = run.entry, run.request
     if own := [*program_parts(entry.config), *["callbacks"] * request.callbacks]:
         raise ConfigError(f"{run.path}: got a run whose {' and '.join(own)} only your program has; {again}")
-    given = entry.config | {name: value for name, value in request.options.items() if name not in ("track", "workers")}
+    options = {name: value for name, value in request.options.items() if name not in ("track", "workers")}
+    given = completed(entry.config) | options
     stored = load(given)
     require_entry(run.path.parents[1], request, entry, stored.run, again)
     config, unit = load(given, overrides) if overrides else stored, unit_of(entry.config)

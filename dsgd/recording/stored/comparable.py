@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dsgd._version import __version__
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.identity_file import keeps_old_loss
-from dsgd.storage.later_settings import LATER_SETTINGS
 from dsgd.storage.run_record import Record, flat
 
 
@@ -28,7 +28,7 @@ def comparable_records(records: Sequence[Record]) -> list[Record]:
 def _is_current(record: Record) -> bool:
     """Return True if this release has written the configuration."""
     is_this_version = flat(record.environment).get("versions.dsgd") == __version__
-    has_all_settings = LATER_SETTINGS.keys() <= record.config.keys()  # the version stays between two releases
+    has_all_settings = FIRST_SETTINGS.keys() <= record.config.keys()  # the version stays between two releases
     return is_this_version and has_all_settings
 
 

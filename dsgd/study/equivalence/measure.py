@@ -196,7 +196,7 @@ class EquivalenceJob:
     def conduct(self, trainer: Trainer) -> Found:
         """Train the missing runs, and write the report unless the folder is temporary."""
         kept, folder = trainer.kept, trainer.kept.folder
-        plans, placed = _prepared(self.plans, folder)
+        plans, placed = _prepared(self.plans, folder, trainer)
         timings: dict[str, Timing] = {}
         if kept.shows_progress:
             cost, timings = _cost_line(plans, placed, kept)
@@ -276,12 +276,12 @@ def _check_start(plans: Plans) -> None:
                     raise KnobError("batches", f"got {total}, which gives each replica a {error}") from None
 
 
-def _prepared(plans: Plans, folder: Path) -> tuple[Plans, Placed]:
+def _prepared(plans: Plans, folder: Path, trainer: Trainer | None = None) -> tuple[Plans, Placed]:
     """Return the plans to follow in a folder, and their runs. Raise ValueError if they cannot start."""
     _check_start(plans)
     candidates = []
     for candidate in candidate_plans(plans, folder):  # so that no begun run is trained again
-        placed = _placed(candidate, folder)
+        placed = _placed(candidate, folder, trainer)
         requested = {entry.name for request in placed.earlier for entry in request.entries}
         if any(path.exists() or path.name in requested for path in _own_folders(placed)):
             return candidate, placed
@@ -301,7 +301,7 @@ def _requested(plans: Plans) -> Iterator[tuple[str, Key, Run]]:
                     yield _label(key, total, run, factor), Key(**settings, **{RIVAL: factor}, seed=run.seed), run
 
 
-def _placed(plans: Plans, folder: Path) -> Placed:
+def _placed(plans: Plans, folder: Path, trainer: Trainer | None) -> Placed:
     runs, keys, prefixes = {}, {}, {}
     for label, key, run in _requested(plans):
         if label in runs:
@@ -311,7 +311,7 @@ def _placed(plans: Plans, folder: Path) -> Placed:
         if RIVAL in dict(key.settings):  # without the swept settings in their names, equal rivals share a folder
             name = f"centralized_lr-{run.when(0).lr_max:g}_batch-{key['batch']}_seed-{run.seed}"
         prefixes[label] = re.sub(r"[^A-Za-z0-9._]+", "-", name.replace(" ", "_"))[-80:].strip("-._")
-    return place(folder, runs, keys, prefixes)
+    return place(folder, trainer.with_defaults(runs) if trainer else runs, keys, prefixes)
 
 
 def _of_others(placed: Placed) -> list[str]:

@@ -9,6 +9,7 @@ from dsgd.study.analysis.keys import Key, hashable
 from dsgd.study.sweeps.placement import plain_settings
 from dsgd.training.provenance import plugins
 from dsgd.training.provenance.own_parts import described
+from dsgd.training.provenance.stored_configs import completed
 from dsgd.training.run import Run
 
 
@@ -21,7 +22,7 @@ def restore_runs(pairs: Sequence[Any]) -> dict[Key, Run]:
     """Return the described runs; none if one of them has a component that only its program has."""
     if any(program_parts(config | plugins.recorded()) for _, config in pairs):
         return {}
-    runs = {restore_key(key): Run(**config) for key, config in pairs}
+    runs = {restore_key(key): Run(**completed(config)) for key, config in pairs}
     for run in runs.values():
         check_run(run)
     return runs

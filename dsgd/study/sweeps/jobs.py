@@ -32,6 +32,7 @@ from dsgd.study.sweeps.placement import Placed
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds
 from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
+from dsgd.training.provenance.stored_configs import changed_defaults
 from dsgd.training.run import Run
 
 Outcome = TypeVar("Outcome", covariant=True)
@@ -71,6 +72,10 @@ class Trainer:
             kept = replace(self.kept, accepts_divergence=accepts_divergence, timings=timings)
             return replace(kept, progress=progress).train_missing(placed)
 
+    def with_defaults(self, runs: Mapping[Any, Run]) -> dict[Any, Run]:
+        """Return the runs of a round, by their keys or labels, with the defaults that the job began with."""
+        return {key: self.recorded.with_defaults(key, run) if self.recorded else run for key, run in runs.items()}
+
     def mark(self, file: str, facts: Mapping[str, Any], outdated: Iterable[str] = ()) -> None:
         """Write the file that tells of a new job, and remove the `outdated` reports of the one before."""
         if not self.kept.resumed_by:
@@ -90,7 +95,7 @@ def execute(
     check_job(job, execution)
     with ShortTraceback(), ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="dsgd-")) if out is None else out)
-        kept = replace(kept_runs(job, folder, execution), temporary=out is None)
+        kept = replace(kept_runs(job, folder, execution, recorded), temporary=out is None)
         if out is not None:
             stack.enter_context(_advising(job.kind, folder, kept))
         stack.enter_context((mirrored if out is None else output_folder)(folder, execution.storage, job.kind))
@@ -117,10 +122,11 @@ def check_job(job: Job[Any], execution: Execution) -> None:
         check_system()
 
 
-def kept_runs(job: Job[Any], folder: Path, execution: Execution) -> KeptRuns:
+def kept_runs(job: Job[Any], folder: Path, execution: Execution, recorded: RecordedRounds | None = None) -> KeptRuns:
     """Return the store of a job's runs, which records the job beside each of its requests."""
     description = jsonable(job.describe())
-    record = None if description is None else JobRecord(job.kind, [*execution.command], description)
+    defaults = recorded.defaults if recorded else changed_defaults()
+    record = None if description is None else JobRecord(job.kind, [*execution.command], description, defaults)
     return KeptRuns(folder / KINDS[job.kind].subfolder, record, **vars(execution))
 
 

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from dsgd.errors import ConfigError
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.recording.stored.kept_defaults import with_defaults
 from dsgd.recording.stored.opening import OpenRun, keep_rules, with_rules
 from dsgd.recording.stored.policy import ONE_OF_MANY, Purpose, require, require_files
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study.run_store import differing_settings
-from dsgd.study.sweeps.placement import Placed, is_recorded_run
+from dsgd.study.sweeps.placement import Placed, is_recorded_run, plain_settings
 from dsgd.training.run import Run
+from dsgd.training.settings.named_settings import named_in
 
 
 def require_entry(folder: Path, request: Request, entry: Entry, run: Run, remedy: str) -> None:
@@ -39,7 +42,18 @@ class RecordedRounds:
     remedy: str
     source: str
     known_cause: str = ""
+    defaults: dict[str, Any] = field(default_factory=dict)  # of the `JobRecord`
     is_first: bool = True
+
+    def with_defaults(self, key: object, run: Run) -> Run:
+        """Return a run with the earlier defaults that its entry has. A new run gets those of the recorded runs."""
+        entries = [entry for request in self.requests for entry in request.entries if entry.name]
+        if own := [entry.config for entry in entries if entry.label == str(key)]:
+            return with_defaults(run, self.defaults, own[-1:], named=())
+        # An object does not tell which of its parameters the job has chosen, but the run's key does.
+        named = [path for path in named_in(run) if "." not in path]
+        named += [f"*.{name.split('.')[-1]}" for name in plain_settings(key)]
+        return with_defaults(run, self.defaults, [entry.config for entry in entries], named)
 
     def check(self, placed: Placed) -> Placed:
         """Return a round at its recorded position. Raise ConfigError if it departs from the record."""

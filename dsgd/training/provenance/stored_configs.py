@@ -1,60 +1,115 @@
-"""Complete a stored configuration with the parameters that its parts have gained since it was written.
+"""Complete a stored configuration with the settings and parameters that it lacks, by their first defaults.
 
-A new parameter's default is what its part did without it. So the defaults in the registry say what the stored run had.
+A first default is what dsgd did before the key existed. Only custom components are completed by their present defaults.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from functools import cache
-from typing import Any, cast, get_args, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 from dsgd.data import PARTITIONS
+from dsgd.storage.first_defaults import FIRST_DEFAULTS, FIRST_SETTINGS
 from dsgd.storage.run_folder import jsonable
-from dsgd.training.settings.description import describe
-from dsgd.training.settings.registry import KINDS, PARTS, TABLES
+from dsgd.training.recipe.lr_scaling import LrScaling
+from dsgd.training.settings.description import changed_knobs, describe_settings, parameter_defaults
+from dsgd.training.settings.early_stopping import EarlyStopping
+from dsgd.training.settings.parameters import without
+from dsgd.training.settings.parts import default_of
+from dsgd.training.settings.registry import KINDS, OURS, PARTS, TABLES
 from dsgd.training.settings.run_fields import LISTS
 from dsgd.training.settings.twins import ALL_TWINS
-from topologies import ALL_SCHEDULES
+from dsgd.training.spec import RunSpec
+from topologies import ALL_GRAPHS, ALL_SCHEDULES, knobs_of
 
 Table = Mapping[str, Any]  # classes by name
+Defaults = Mapping[str, Any]  # by the keys of `FIRST_DEFAULTS`
 
 BESIDE_SCHEDULE = ("topology", "n")  # its fields that a configuration has one level higher
+WITHOUT_TABLE: dict[str, type] = {"early_stopping": EarlyStopping, "lr_scaling": LrScaling}
+# The beginning of the keys of each built-in class's parameters
+RECORDED_AS = {part: name for name, part in WITHOUT_TABLE.items()} | {
+    part: f"{kind}.{name}"
+    for kind in KINDS
+    for name, part in KINDS[kind].table.items()
+    if part in PARTS and part.__module__.startswith(OURS)
+}
 
 
-def completed(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a run's configuration in which each registered part has all its parameters."""
-    tables: dict[str, Table] = {name: kind.table for name, kind in KINDS.items()}
-    tables |= {name: KINDS[kind].table for name, kind in LISTS.items()} | {"twins": ALL_TWINS}
-    found = {name: completed_part(value, tables.get(name, {})) for name, value in config.items()}
-    if isinstance(task := config.get("task"), dict) and "partition" in task:
-        data = completed_part({name: value for name, value in task.items() if name != "partition"}, tables["task"])
-        found["task"] = data | {"partition": completed_part(task["partition"], PARTITIONS)}
-    if isinstance(topology := config.get("topology"), dict) and "schedule" in topology:
-        found["topology"] = topology | {"schedule": completed_part(topology["schedule"], ALL_SCHEDULES)}
-    return found
+def present_defaults() -> dict[str, Any]:
+    """Return today's default of each setting and of each built-in parameter."""
+    defaults = describe_settings({f.name: default_of(f) for f in fields(RunSpec)})
+    for kind, key in RECORDED_AS.items():
+        defaults |= {f"{key}.{name}": value for name, value in parameter_defaults(kind).items()}
+    for graph in ALL_GRAPHS:
+        if ALL_GRAPHS[graph].__module__.startswith(OURS):
+            defaults |= {f"graph.{graph}.{name}": value for name, value in knobs_of(graph).items()}
+    return dict(jsonable(defaults))
 
 
-def completed_part(stored: Any, table: Table) -> Any:
+@cache
+def changed_defaults() -> dict[str, Any]:
+    """Return those of today's defaults that differ from the first ones. A new folder records them."""
+    return {key: value for key, value in present_defaults().items() if FIRST_DEFAULTS.get(key, value) != value}
+
+
+def completed(config: Mapping[str, Any], defaults: Defaults = FIRST_DEFAULTS) -> dict[str, Any]:
+    """Return a run's configuration with all settings, in which each registered part has all its parameters."""
+    settings = {**config} | {name: defaults[name] for name in FIRST_SETTINGS if name not in config}
+    return {name: completed_setting(name, value, defaults) for name, value in settings.items()}
+
+
+def completed_setting(name: str, stored: Any, defaults: Defaults = FIRST_DEFAULTS) -> Any:
+    """Return the value of one key of a configuration with the parameters that it lacks."""
+    if name == "algorithm" and isinstance(stored, str):
+        stored = {"name": stored}
+    if name == "task" and isinstance(stored, dict):
+        data = completed_part(without(stored, "partition"), KINDS[name].table, defaults)
+        partition = stored.get("partition", defaults[name]["partition"])
+        return data | {"partition": completed_part(partition, PARTITIONS, defaults)}
+    if name == "topology" and isinstance(stored, dict):
+        return _completed_topology(stored, defaults)
+    if name in WITHOUT_TABLE and isinstance(stored, dict):
+        return _with_parameters(stored, WITHOUT_TABLE[name], defaults)
+    if name == "twins":
+        return completed_part(stored, ALL_TWINS, defaults)
+    kind = KINDS.get(LISTS.get(name, name))
+    return completed_part(stored, kind.table, defaults) if kind else stored
+
+
+def _completed_topology(stored: dict[str, Any], defaults: Defaults) -> dict[str, Any]:
+    has_graph = "graph" in stored or "weights" in stored  # some schedules bring their own
+    topology = defaults["topology"] | stored if has_graph else dict(stored)
+    if "schedule" in topology:
+        topology["schedule"] = completed_part(topology["schedule"], ALL_SCHEDULES, defaults)
+    if isinstance(graph := topology.get("graph"), dict):
+        name = str(graph.get("name"))
+        topology["graph"] = {knob: defaults[f"graph.{name}.{knob}"] for knob in changed_knobs(name)} | graph
+    return topology
+
+
+def completed_part(stored: Any, table: Table, defaults: Defaults = FIRST_DEFAULTS) -> Any:
     """Return a part, or a list of parts, with the defaults that it lacks. What `table` does not know stays as it is."""
     if isinstance(stored, list):
-        return [completed_part(item, table) for item in stored]
+        return [completed_part(item, table, defaults) for item in stored]
     kind: Any = table.get(str(stored.get("name"))) if isinstance(stored, dict) else None
     if not (isinstance(kind, type) and is_dataclass(kind)):
         return stored
-    parameters = {
-        f.name: f for f in fields(kind) if f.repr and not (table is ALL_SCHEDULES and f.name in BESIDE_SCHEDULE)
-    }
-    if stored.keys() - {"name", *parameters}:  # a user's function or class with the name of a registered part
+    if stored.keys() - {"name", *(f.name for f in fields(kind) if f.repr)}:  # a user's part with a registered name
         return stored
+    return _with_parameters(stored, kind, defaults, BESIDE_SCHEDULE if table is ALL_SCHEDULES else ())
+
+
+def _with_parameters(stored: Any, kind: type, defaults: Defaults, elsewhere: tuple[str, ...] = ()) -> dict[str, Any]:
     found = dict(stored)
-    for name, f in parameters.items():
-        if isinstance(stored.get(name), dict | list):
-            found[name] = completed_part(stored[name], _table_of(_hints(cast("type", kind))[name]))
-        elif name not in stored:
-            default = f.default if f.default_factory is MISSING else f.default_factory()
-            found |= {} if default is MISSING else {name: jsonable(describe(default))}
+    for name, present in parameter_defaults(kind).items():
+        if name not in (*stored, *elsewhere):
+            found[name] = jsonable(defaults.get(f"{RECORDED_AS.get(kind)}.{name}", present))
+    for name, value in found.items():
+        if isinstance(value, dict | list):
+            found[name] = completed_part(value, _table_of(_hints(kind).get(name)), defaults)
     return found
 
 

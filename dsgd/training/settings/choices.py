@@ -16,7 +16,6 @@ FULL = "full"
 class Setting(TypedDict, total=False):
     """The metadata of a field of `RunSpec`. Run `make reference` after a change."""
 
-    since: str  # the release that added it; a folder without the setting had its default, which must never change
     read: Callable[[Any, str], Any]  # reads a configuration's value at a path, if type and choices do not suffice
     convert: Callable[[Any], Any]  # converts a Python object that stands for the value
     accepts: str  # the argument's type (of an item, for a tuple) if it is not the field's; components' names are added
@@ -33,8 +32,6 @@ class Setting(TypedDict, total=False):
 
 def setting(default: Any, **metadata: Unpack[Setting]) -> Any:
     """Return a field of `RunSpec`. A callable default is a factory."""
-    if metadata.get("since") not in (None, "0.2", "0.3"):  # stored checkpoints and users' subclasses must stay valid
-        metadata = {"digest": "if_set", "yields_name": True, **metadata}
     if callable(default):
         return field(default_factory=default, metadata=metadata)
     return field(default=default, metadata=metadata)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, fields, is_dataclass
+from dataclasses import MISSING, asdict, fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
+from dsgd.algorithms import ALL_ALGORITHMS
 from dsgd.declarations import declared
+from dsgd.storage.first_defaults import FIRST_DEFAULTS
 from dsgd.training.recipe.learning_rates import WARMUP_PARAMETERS, Warmup
 from dsgd.training.recipe.lr_scaling import LrScaling
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.graph_objects import stored_graph
 from dsgd.training.settings.length import COPIED
+from dsgd.training.settings.parts import default_of
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.traits import FileTraits
 from dsgd.training.settings.twins import twin_name
-from topologies import Explicit, Periodic, PostLocal, Topology
+from topologies import ALL_GRAPHS, Explicit, Periodic, PostLocal, Topology, knobs_of
 from topologies.custom_graph import CustomGraph
 from topologies.schedules import topology_of
 
@@ -31,7 +34,26 @@ def describe_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
     config |= {name: describe(value) for name, value in settings.items() if name not in config}
     config["twins"] = [(describe(t) if is_dataclass(t) else {}) | {"name": twin_name(t)} for t in settings["twins"]]
+    if isinstance(name := config["algorithm"], str) and name in ALL_ALGORITHMS:
+        parameters = parameter_defaults(ALL_ALGORITHMS[name])
+        if _changed(f"algorithm.{name}", parameters):  # a stored name alone stands for the first defaults
+            config["algorithm"] = {"name": name, **parameters}
     return config
+
+
+def parameter_defaults(kind: type[Any]) -> dict[str, Any]:
+    """Return today's defaults of a component's parameters, as a configuration has them."""
+    defaults = {f.name: default_of(f) for f in fields(kind) if f.repr}
+    return {name: describe(default) for name, default in defaults.items() if default is not MISSING}
+
+
+def changed_knobs(graph: Any) -> dict[str, Any]:
+    """Return the defaults of a graph's parameters that a configuration must spell out, since they have changed."""
+    return _changed(f"graph.{graph}", knobs_of(graph)) if graph in ALL_GRAPHS else {}
+
+
+def _changed(component: str, defaults: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: one for name, one in defaults.items() if FIRST_DEFAULTS.get(f"{component}.{name}", one) != one}
 
 
 def describe(value: Any) -> Any:
@@ -88,7 +110,12 @@ def describe_topology(schedule: Any) -> dict[str, Any]:
 def _describe_graph(topology: Topology | None) -> dict[str, Any]:
     if topology is None:
         return {}
-    graph = {"name": topology.graph, **dict(topology.knobs), "seed": topology.seed}
+    graph = {
+        "name": topology.graph,
+        **changed_knobs(str(topology.graph)),
+        **dict(topology.knobs),
+        "seed": topology.seed,
+    }
     if isinstance(topology.graph, CustomGraph):
         graph = stored_graph(topology.graph) | {"seed": topology.seed}
     return {"graph": graph, "weights": topology.weights, "allow_disconnected": topology.allow_disconnected}

@@ -36,6 +36,7 @@ LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
 # Each is a number of steps, and the budgets that stand in its place. A new one replaces the others.
 ALTERNATIVES = (LENGTHS, ("local_steps", "local_epochs"))
 LIGHT_INTERVALS = 10  # the fewest between the evaluations of a run with evaluation=light
+LONGEST_INTERVAL = 50  # the most steps between them in a run by steps; a stored `measure_every: null` relies on it
 DIGITS = 15  # of a float, at most
 
 
@@ -130,8 +131,8 @@ def evaluates_lightly(run: Any) -> bool:
     return counts_interval(run) and later_setting(run, "evaluation") != "full"
 
 
-def counted_interval(run: Any, usual: int) -> int:
-    """Return the default of `measure_every` where it follows from the length. Runs by steps have the `usual` one."""
+def counted_interval(run: Any) -> int:
+    """Return the default of `measure_every` where it follows from the length."""
     is_language_run = later_setting(run, "tokens") is not None or text_file_of(run.task) is not None
     if later_setting(run, "rounds") is not None and not is_language_run:
         return int(run.local_steps)
@@ -139,7 +140,7 @@ def counted_interval(run: Any, usual: int) -> int:
         return max(1, round(run.epoch.steps))
     interval: int = max(1, run.steps // LIGHT_INTERVALS)
     if run.epochs is None and not is_language_run:
-        interval = min(interval, usual)
+        interval = min(interval, LONGEST_INTERVAL)
     # Inside a communication round the replicas drift apart, and the curves would zigzag.
     length: int = run.gossip_every(run.steps - 1) * run.algorithm_traits.streaming.gossips_in_round
     length = max(length, run.local_steps)  # centralized training is evaluated at the same steps

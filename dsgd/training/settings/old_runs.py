@@ -5,7 +5,9 @@ from typing import Any
 
 from dsgd.algorithms.traits import is_built_in
 from dsgd.errors import KnobError
+from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.training.node_names import may_name_clients
+from dsgd.training.settings.length import COUNTED
 from dsgd.training.settings.named_network import on_graph
 from dsgd.training.settings.part_checks import in_words, is_part
 from dsgd.training.task import marked, pretraining_for, with_rule
@@ -29,8 +31,10 @@ def check_own_fields(run: Any) -> None:
 def restore_pickle(run: Any, state: dict[str, Any]) -> None:
     """Give an unpickled run its state, and what its release lacked."""
     for f in fields(run):
-        if f.name not in state and callable(f.default_factory):  # other defaults are attributes of the class
+        if f.name not in state and callable(f.default_factory):
             vars(run)[f.name] = f.default_factory()
+        elif f.name not in COUNTED and isinstance(FIRST_SETTINGS.get(f.name), str | int | float):
+            vars(run)[f.name] = FIRST_SETTINGS[f.name]
     vars(run).update(state)
     vars(run)["network"] = on_graph(run.network, run.topology)  # dsgd 0.3 pickled it without the graph
     if not vars(run).pop("_matches_clients", False) and may_name_clients(run.task):  # a pickle of dsgd 0.5 or earlier

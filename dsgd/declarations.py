@@ -15,8 +15,8 @@ T = TypeVar("T", bound="DataclassInstance")
 
 _ABSENT = object()
 
-# The metadata of a field that is added to a released component. At its default, it changes no digest of a user's code.
-LATER_FIELD = {"dsgd": "later field"}
+# In the metadata of a field that a released component has gained: the value that changes no digest of a user's code
+FIRST_VALUE = "dsgd_first_value"
 
 
 def declared(traits: type[T], part: object) -> T:

@@ -13,8 +13,6 @@ from dsgd.training.settings.choices import settings_with
 PATH = ROOT / "dsgd" / "storage" / "later_settings.py"
 HEAD = '''"""Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
 
-from dsgd.storage.first_defaults import FIRST_SETTINGS
-
 '''
 ROLES = {"LENGTHS": "length", "OF_EVALUATION": "evaluation", "OF_SINGLE_RUNS": "execution", "OF_MESSAGES": "messages"}
 
@@ -29,7 +27,6 @@ def module() -> str:
 
     defaults = Run().describe()
     lines.append(f"DEFAULT_LR = {defaults['learning_rate']['lr']!r}")
-    lines.append("LATER_SETTINGS = FIRST_SETTINGS")
     return HEAD + "\n".join(lines).replace("'", '"') + "\n"
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.declarations import LATER_FIELD
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value, check_least
 from topologies.formats.texts import read_json
@@ -195,7 +195,7 @@ class GroupedDirichlet:
     alpha: float = 0.5
     group: int = 10
     by: str | int | None = field(default=None, kw_only=True)
-    equal_sizes: bool = field(default=False, kw_only=True, metadata=LATER_FIELD)
+    equal_sizes: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
 
     takes_groups = property(_takes_groups)
 

@@ -30,7 +30,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.declarations import LATER_FIELD
+from dsgd.declarations import FIRST_VALUE
 from dsgd.introspection import own_code
 from dsgd.introspection.debugging import hook_logs
 from dsgd.introspection.object_contents import ADDRESS, attributes_of, enclosed_by, is_bookkeeping, items_of, name_of
@@ -286,11 +286,12 @@ class Reading:
 
 
 def _unused_later_fields(value: Any) -> set[str]:
-    """Return the fields that a component has gained since its release, where they have their defaults."""
+    """Return the fields that a component has gained since its release, where they change nothing."""
     kind = type(value)
     if not is_dataclass(kind):
         return set()
-    return {f.name for f in fields(kind) if f.metadata == LATER_FIELD and getattr(value, f.name) == f.default}
+    later = (f for f in fields(kind) if FIRST_VALUE in f.metadata)
+    return {f.name for f in later if getattr(value, f.name) == f.metadata[FIRST_VALUE]}
 
 
 def _is_inside(name: str, holders: Iterable[str]) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
-from dsgd.declarations import LATER_FIELD
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import check_least
@@ -64,7 +64,7 @@ class Accuracy:
     sample: int = 256
     only_sample: bool = field(default=False, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
-    each_example: bool = field(default=False, kw_only=True, metadata=LATER_FIELD)
+    each_example: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
 
     def __post_init__(self) -> None:
         check_every(self.every)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import ClassVar
 
-from dsgd.declarations import LATER_FIELD
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics.metric import Snapshot, Values, check_every
@@ -31,7 +31,7 @@ class GradientNoise:
 
     examples: int = 1000
     every: int | None = 0
-    twin: str = field(default="", kw_only=True, metadata=LATER_FIELD)
+    twin: str = field(default="", kw_only=True, metadata={FIRST_VALUE: ""})
 
     def __post_init__(self) -> None:
         check_every(self.every)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
-from dsgd.declarations import LATER_FIELD
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.resources import ran_out
 from dsgd.ensemble.rng import generator
@@ -82,7 +82,7 @@ class StabilityEdge:
     twins: bool = False
     tolerance: float = field(default=0.0, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
-    fixed_scale: bool = field(default=False, kw_only=True, metadata=LATER_FIELD)
+    fixed_scale: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
 
     def __post_init__(self) -> None:
         check_every(self.every)

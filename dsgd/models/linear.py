@@ -6,6 +6,7 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar, Literal
 
+from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:
@@ -23,9 +24,9 @@ class Linear:
 
     reads_tokens: ClassVar[bool] = False
 
-    bias: bool = field(default=True, kw_only=True)
-    init: Literal["random", "zeros"] = field(default="random", kw_only=True)
-    outputs: Literal[1] | None = field(default=None, kw_only=True)
+    bias: bool = field(default=True, kw_only=True, metadata={FIRST_VALUE: True})
+    init: Literal["random", "zeros"] = field(default="random", kw_only=True, metadata={FIRST_VALUE: "random"})
+    outputs: Literal[1] | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
 
     def __post_init__(self) -> None:
         if self.init not in ("random", "zeros"):

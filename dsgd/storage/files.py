@@ -255,3 +255,9 @@ def read_if_intact(read: Callable[[Path], Any], path: Path) -> Any:
     with contextlib.suppress(OSError, ValueError):
         return read(path)
     return None
+
+
+def canonical(value: Any) -> str:
+    """Return plain values as a text that is the same for 1 and 1.0, and for any order of a mapping."""
+    numbers_as_text = json.loads(json.dumps(value), parse_int="{}.0".format, parse_float=str)
+    return json.dumps(numbers_as_text, sort_keys=True)

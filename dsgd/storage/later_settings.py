@@ -1,7 +1,5 @@
 """Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
 
-from dsgd.storage.first_defaults import FIRST_SETTINGS
-
 LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
 OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation")
 OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
@@ -17,4 +15,3 @@ CHOICES = {
     "evaluation": ("auto", "light", "full"),
 }
 DEFAULT_LR = 0.1
-LATER_SETTINGS = FIRST_SETTINGS

@@ -6,7 +6,6 @@ reader asks this module, so that all count the same runs.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections import defaultdict
@@ -19,7 +18,7 @@ from typing import Any, Literal
 
 from dsgd.errors import ConfigError, OtherFormat
 from dsgd.reports.code_labels import code_labels
-from dsgd.storage.files import json_in, writable
+from dsgd.storage.files import canonical, json_in, writable
 from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
 from dsgd.storage.later_settings import OF_EVALUATION
@@ -254,7 +253,7 @@ def with_all_keys(runs: Sequence[StoredRun]) -> list[StoredRun]:
     for request in {id(run.request): run.request for run in runs}.values():
         for entry in request.entries:
             if entry.name and not request.command:
-                entries[id(request), entry.name].setdefault(_text(entry.key), entry)
+                entries[id(request), entry.name].setdefault(canonical(entry.key), entry)
     repeated = []
     for run in runs:
         shared = entries[id(run.request), run.entry.name].values()
@@ -359,7 +358,7 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
             if request.order and entry.name in settings:
                 later_by_settings[settings[entry.name]].append(entry)
                 later_by_label[entry.label].append(entry)
-                later_by_key[_text(request.fixed | entry.key)].append(entry)
+                later_by_key[canonical(request.fixed | entry.key)].append(entry)
     return replaced
 
 
@@ -380,7 +379,7 @@ def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ("twin
 
 
 def _id(request: Request, entry: Entry) -> str:
-    return entry.name or _text(request.fixed | entry.key)
+    return entry.name or canonical(request.fixed | entry.key)
 
 
 def _told_apart(old: Entry, new: Entry) -> bool:
@@ -408,7 +407,7 @@ def shared_settings(configs: Sequence[Mapping[str, Any]]) -> set[str]:
 
 def settings_text(config: Mapping[str, Any], ignored: Collection[str] = ()) -> str:
     """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
-    return _text(_settings(config, ignored))
+    return canonical(_settings(config, ignored))
 
 
 def _settings(config: Mapping[str, Any], ignored: Collection[str]) -> dict[str, Any]:
@@ -428,12 +427,6 @@ def _completed(config: Mapping[str, Any], ignored: Collection[str] = ()) -> dict
     settings = {**FIRST_SETTINGS, **config}
     names = [name for name in settings if name not in ignored and name not in BESIDE_RUN]
     return {name: completed_setting(name, settings[name]) for name in names}
-
-
-def _text(value: Any) -> str:
-    """Return plain values as a text that is the same for 1 and 1.0, and for any order of a mapping."""
-    numbers_as_text = json.loads(json.dumps(value), parse_int="{}.0".format, parse_float=str)
-    return json.dumps(numbers_as_text, sort_keys=True)
 
 
 def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]) -> Iterator[str]:
@@ -493,7 +486,7 @@ def _settings_by_key(runs: Sequence[StoredRun], apart: Collection[str]) -> dict[
         if isinstance(run.entry.config.get("algorithm"), str) and not run.request.command:  # which has plug-ins
             settings["the algorithm's code"] = _algorithm_code(run.path)
         arm = arm_of[run.path] if has_arms else ""
-        group = arm + _text(_named(settings, apart)) + _without_seed(run)
+        group = arm + canonical(_named(settings, apart)) + _without_seed(run)
         groups[group].setdefault(id(run.request), []).append(settings)
     return groups
 
@@ -525,7 +518,7 @@ def _data_differs(runs: Sequence[StoredRun]) -> bool:
     digests_by_task = defaultdict(set)
     for run in runs:
         if digest := run.contents.summary.get("data_sha256"):
-            digests_by_task[_text(run.entry.config.get("task"))].add(digest)
+            digests_by_task[canonical(run.entry.config.get("task"))].add(digest)
     return any(len(digests) > 1 for digests in digests_by_task.values())
 
 
@@ -545,9 +538,9 @@ def _arm(run: StoredRun) -> str:
     """Return a text that is the same for all seeds of one arm of a comparison."""
     # A command's arm is what the user typed, so an edited configuration file still gets its warning.
     if run.request.command:
-        return _text(run.request.fixed | {"seed": None})
+        return canonical(run.request.fixed | {"seed": None})
     settings = flat(_settings(run.entry.config, EXTENT))
-    return _text({name: value for name, value in settings.items() if not name.endswith("seed")})
+    return canonical({name: value for name, value in settings.items() if not name.endswith("seed")})
 
 
 def _calls_differ_in_length(runs: Sequence[StoredRun]) -> bool:
@@ -555,12 +548,12 @@ def _calls_differ_in_length(runs: Sequence[StoredRun]) -> bool:
     lengths = defaultdict(set)
     for run in runs:
         if not run.request.command:
-            lengths[_text(run.entry.key)].add(_text([run.entry.config.get(unit) for unit in LENGTHS]))
+            lengths[canonical(run.entry.key)].add(canonical([run.entry.config.get(unit) for unit in LENGTHS]))
     return any(len(found) > 1 for found in lengths.values())
 
 
 def _without_seed(run: StoredRun) -> str:
-    return _text({name: value for name, value in run.entry.key.items() if name != "seed"})
+    return canonical({name: value for name, value in run.entry.key.items() if name != "seed"})
 
 
 def _differing(configs: Sequence[Mapping[str, Any]]) -> set[str]:

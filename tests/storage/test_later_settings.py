@@ -22,10 +22,10 @@ def test_every_default_is_recorded():
     assert setting_lists.FIRST_DEFAULTS.read_text("utf-8") == setting_lists.first_defaults(), "run `make reference`"
 
 
-@pytest.mark.parametrize("key", ["digest", "yields_name"])
-def test_a_new_setting_spares_old_checkpoints_and_subclasses(key):
+def test_a_new_setting_spares_old_subclasses():
     assert FINISHED[2].parts[-3] == "0.3.0"
-    assert FIRST_SETTINGS.keys() - read_record(FINISHED[2]).config.keys() <= settings_with(dsgd.Run, key).keys()
+    later = FIRST_SETTINGS.keys() - read_record(FINISHED[2]).config.keys()
+    assert later <= settings_with(dsgd.Run, "yields_name").keys()
 
 
 @pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])

@@ -25,6 +25,7 @@ from dsgd.data.builtin.text_files import FileWindows, read_windows
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order
+from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 
 CHARACTERS = "\n" + "".join(map(chr, range(32, 127)))  # all others become "?"
@@ -119,8 +120,8 @@ class Text:
     train_size: int = 100_000
     test_size: int = 4_000
     labels: Literal["last", "each"] = "last"
-    file: str | None = field(default=None, kw_only=True)
-    test_file: str | None = field(default=None, kw_only=True)
+    file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
+    test_file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
 
     @property
     def _order(self) -> Order:

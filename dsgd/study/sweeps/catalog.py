@@ -16,12 +16,14 @@ from typing import Any, NamedTuple
 
 from dsgd._version import __version__
 from dsgd.storage.files import append_line, rows_of
+from dsgd.storage.first_defaults import FIRST_DEFAULTS
 from dsgd.storage.run_index import INDEX, Request
 from dsgd.study.run_store import EXTENT, read_requests, settings_text
 from dsgd.training.provenance.fingerprint import digest_of
 
 CATALOG = ".catalog.jsonl"
 SHORT = 12  # characters of a digest
+SPELLING = f"{__version__} with {len(FIRST_DEFAULTS)} defaults"  # a new setting changes the digests of settings
 
 
 class Line(NamedTuple):
@@ -31,7 +33,7 @@ class Line(NamedTuple):
     order: int = 0
     settings: str = ""
     names: str = ""
-    dsgd: str = ""  # its version, since another one spells settings differently
+    dsgd: str = ""  # its `SPELLING`
 
 
 def add_to_catalog(folder: Path, request: Request) -> None:
@@ -42,7 +44,7 @@ def add_to_catalog(folder: Path, request: Request) -> None:
         request.order,
         "/".join(_settings_digest(entry.config) for entry in entries),
         "/".join(entry.name for entry in entries),
-        __version__,
+        SPELLING,
     )
     with suppress(OSError):
         append_line(folder / INDEX / CATALOG, json.dumps(line))
@@ -69,7 +71,7 @@ def _lines(folder: Path) -> Iterator[Line]:
             line = Line(*json.loads(text))
         except (ValueError, TypeError, RecursionError):
             continue
-        if [*map(type, line)] == types and line.dsgd == __version__:
+        if [*map(type, line)] == types and line.dsgd == SPELLING:
             yield line
 
 

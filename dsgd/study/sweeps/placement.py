@@ -133,6 +133,9 @@ def is_recorded_run(folder: Path, old: Entry, run: Run) -> bool:
 
 def _has_contents(folder: Path, old: Entry, new: Entry, run: Run) -> bool:
     """Return True if an entry with a run's settings also has its code, data and files."""
+    networks = [entry.config.get("network") for entry in (old, new)]
+    if "sha256" in repr(networks) and networks[0] != networks[1]:  # the folder has the seconds of its custom network
+        return False
     if old.scheme == new.scheme:
         return old.code_digest == new.code_digest
     path = folder / "runs" / old.name

@@ -25,6 +25,7 @@ from dsgd.introspection.digests import Reading
 from dsgd.introspection.object_contents import ADDRESS
 from dsgd.introspection.own_code import file_of
 from dsgd.introspection.running_code import source_of_module
+from dsgd.storage.files import canonical
 from dsgd.storage.manifest import file_digest
 from dsgd.training.provenance.corrections import NUMERICS, corrections
 from dsgd.training.provenance.own_modules import Module, module_of, modules_of
@@ -43,7 +44,8 @@ def key(run: Run) -> str:
 
     It leaves out the network, unless that decides what is trained. It changes whenever dsgd gains a setting.
     """
-    return digest_of([canonical(described(without_network(run))), contents_digest(run)])
+    settings = ADDRESS.sub("", canonical(described(without_network(run))))
+    return digest_of([settings, contents_digest(run)])
 
 
 @once_per_call
@@ -56,12 +58,6 @@ def contents_digest(run: Run) -> str:
     code += [reading.sha256 for reading in lazy_readings(run)]  # a Dataset may have changed since it was given
     unrounded = run.task.data.load().float64_digest if run.dtype == "float64" else ""
     return digest_of([type(run).__qualname__, data_digest(run), unrounded, code, [NUMERICS, *corrections(run)]])
-
-
-def canonical(value: Any) -> str:
-    """Return plain values as a text that is the same for 1 and 1.0, for any order of a mapping, and in each process."""
-    numbers_as_text = json.loads(json.dumps(value), parse_int="{}.0".format, parse_float=str)
-    return ADDRESS.sub("", json.dumps(numbers_as_text, sort_keys=True))
 
 
 def counted_modules(run: Run) -> list[Module]:

@@ -25,7 +25,6 @@ class Setting(TypedDict, total=False):
     # A resume may change the length, and the execution of a single run. Length and evaluation only extend a run.
     # Reports name the components that act on messages.
     role: Literal["length", "execution", "evaluation", "messages"]
-    digest: Literal["if_set", "never"]  # its part in a checkpoint's digest; without this key it always counts
     mixing: Literal[True]  # it decides the mixing matrices, or that there are none
     yields_name: bool  # a subclass may use the name for something else, so read the setting by `later_setting`
 

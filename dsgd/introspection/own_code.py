@@ -107,10 +107,21 @@ def bytecode_of(code: CodeType) -> str:
     arguments = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
     names = (code.co_names, code.co_freevars, arguments)
     constants = [*code.co_consts]
-    is_first_used = any(step.opcode in dis.hasconst and step.arg == 0 for step in dis.get_instructions(code))
-    if constants and isinstance(constants[0], str) and not is_first_used:
+    if _has_docstring(code):
         constants[0] = None
     return repr((code.co_code, code.co_exceptiontable, names, [*map(spelled, constants)]))
+
+
+def _has_docstring(code: CodeType) -> bool:
+    """Return True if a function's first constant is a text that it does not use."""
+    is_text = bool(code.co_consts) and isinstance(code.co_consts[0], str)
+    return is_text and not any(step.opcode in dis.hasconst and step.arg == 0 for step in dis.get_instructions(code))
+
+
+def has_inner_docstring(code: CodeType) -> bool:
+    """Return True if a function defines a function or a class with a docstring."""
+    inner = (one for one in code.co_consts if isinstance(one, CodeType))
+    return any(_has_docstring(one) or "__doc__" in one.co_names or has_inner_docstring(one) for one in inner)
 
 
 def globals_read(code: CodeType) -> list[str]:
@@ -150,6 +161,11 @@ def _found(module: str) -> str | None:
 def attributes_read(code: CodeType) -> set[str]:
     """Return the attributes that a function reads, of any object."""
     return {name for operation, name in _instructions(code) if operation in ("LOAD_ATTR", "LOAD_METHOD")}
+
+
+def attributes_written(code: CodeType) -> set[str]:
+    """Return the attributes that a function assigns, of any object."""
+    return {name for operation, name in _instructions(code) if operation == "STORE_ATTR"}
 
 
 def members_read(code: CodeType, variable: str) -> list[list[str]]:

@@ -51,7 +51,7 @@ def _read(file: str) -> bytes:
 def _kept_source(namespace: dict[str, Any]) -> bytes:
     spec = namespace.get("__spec__")
     if KEPT not in namespace or namespace[KEPT][0] is not spec:
-        given = getattr(namespace.get("__loader__"), "source", None)  # dsgd's own loader has it
+        given = getattr(namespace.get("__loader__"), "kept_source", None)  # dsgd's own loader has it
         namespace[KEPT] = spec, _read(namespace["__file__"]) if given is None else given
     return bytes(namespace[KEPT][1])
 

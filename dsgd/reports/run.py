@@ -396,7 +396,7 @@ def measured(value: Any) -> Cell:
 def _details(event: Mapping[str, Any]) -> str:
     more = {key: value for key, value in event.items() if key not in ("time", "event", "sentence")}
     if event.get("event") == "started":  # its digests serve only a resume
-        more = {key: value for key, value in more.items() if key not in ("directory", "data")}
+        more = {key: value for key, value in more.items() if key not in ("directory", "data", "call")}
     return ", ".join(f"{key} {value if isinstance(value, str) else to_json(value)}" for key, value in more.items())
 
 

@@ -49,17 +49,16 @@ def commit_of(folder: Path = Path()) -> str | None:
     """Return the commit of the repository around a folder, with `-dirty` if it was edited; None without a commit."""
     git = ["git", "--no-optional-locks", "-C", str(folder)]  # `describe --dirty` would rewrite the user's index
     head = _answered([*git, "rev-parse", "--show-toplevel", "HEAD"])
-    changed = _answered([*git, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"])
+    changed = _answered([*git, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=normal"])
     if head is None or changed is None:
         return None
     top, _, commit = head.rpartition("\n")
     for entry in filter(None, changed.split("\0")):
         status, _, name = entry.lstrip().partition(" ")
-        if status == "??" and not name.endswith((".py", ".ipynb")):
+        path = Path(name.lstrip())  # of an untracked folder, git lists no files: it may hold a million images
+        if status == "??" and not (name.endswith((".py", ".ipynb")) or any((top / path).glob("*.py"))):
             continue
-        if not any(
-            os.path.exists(top / parent / file) for parent in Path(name.lstrip()).parents[:-1] for file in NO_CODE
-        ):
+        if not any(os.path.exists(top / parent / file) for parent in path.parents[:-1] for file in NO_CODE):
             return f"{commit}-dirty"
     return commit
 

@@ -19,7 +19,8 @@ def read_node_names(folder: Path) -> tuple[str, ...]:
 def keeps_old_loss(folder: Path) -> bool:
     """Return True if a run has recorded its identity, but not that its default loss fits the model's outputs."""
     identity = read_if_intact(json_in, folder / IDENTITY) or {}
-    return (folder / IDENTITY).exists() and identity.get("fits_outputs") is not True
+    has_built_in_model = "scheme" in identity and identity.get("activation") is None
+    return (folder / IDENTITY).exists() and not has_built_in_model and identity.get("fits_outputs") is not True
 
 
 def names_in(identity: Mapping[str, Any], key: str) -> tuple[str, ...]:

@@ -42,6 +42,8 @@ from dsgd.storage.inputs import given_names, renamed
 from dsgd.storage.later_settings import LENGTHS
 from dsgd.storage.locks import LINK, LOCK
 from dsgd.storage.run_state import FINISHED, state_of
+from dsgd.storage.run_state import LONGER as LONGER
+from dsgd.storage.run_state import home_of as home_of
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.snapshots import ATTACKERS, read_leaves, snapshot_path, write_leaves
 from dsgd.storage.snapshots import ENSEMBLE as ENSEMBLE
@@ -61,7 +63,6 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 RUNS = Path("runs")  # the default folder for runs
 CONFIG, SUMMARY = "config.yaml", "summary.json"
 TRACEBACK = "traceback.txt"
-LONGER = ".longer"  # in a finished run's folder: the folder of a longer run, until that has finished too
 PARAMETER_NAMES, WORKERS = "parameter_names", "workers"  # in the summary
 METRICS, EVENTS = "metrics.jsonl", "events.jsonl"
 FORMAT = 1  # of run folders, in env.json; a folder without a number has format 1
@@ -268,11 +269,6 @@ class RunFolder:
 
     def _append(self, name: str, row: Mapping[str, object]) -> None:
         append_line(self.path / name, to_json(row))
-
-
-def home_of(path: Path) -> Path:
-    """Return the folder by which the user knows a run: for an unfinished longer run, that of the finished one."""
-    return path.parent if path.name == LONGER else path
 
 
 def has_longer(path: Path) -> bool:

@@ -1,11 +1,13 @@
 """Derive the state of a run. Every status word that dsgd shows is a mapping from it."""
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final, Literal
 
 RunState = Literal["running", "unfinished", "interrupted", "failed", "damaged", "diverged", "stopped early", "finished"]
 FINISHED: Final = ("finished", "stopped early")
 RESULTS: Final = ("finished", "stopped early", "diverged")  # the states that need no more training
+LONGER = ".longer"  # in a finished run's folder: the folder of a longer run, until that has finished too
 
 
 def state_of(summary: Mapping[str, Any], is_running: bool = False, planned_steps: int | None = None) -> RunState:
@@ -26,3 +28,8 @@ def state_of(summary: Mapping[str, Any], is_running: bool = False, planned_steps
 def status_word(state: RunState) -> str:
     """Return the word of `dsgd show` and `dsgd runs`."""
     return "ok" if state in FINISHED else state
+
+
+def home_of(path: Path) -> Path:
+    """Return the folder by which the user knows a run: for an unfinished longer run, that of the finished one."""
+    return path.parent if path.name == LONGER else path

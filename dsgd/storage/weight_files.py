@@ -8,6 +8,7 @@ initial weights only by the file's hash.
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -28,7 +29,7 @@ from dsgd.storage.model_record import ModelRecord, read_model_record
 from dsgd.storage.node_file import read_node_data
 from dsgd.storage.replica_files import WITH_RECORD
 from dsgd.storage.shards import TensorBytes, in_file_order
-from dsgd.storage.snapshots import BEST, ENSEMBLE, FOLDER, attackers_in, read_leaves, read_metadata
+from dsgd.storage.snapshots import ATTACKERS, BEST, ENSEMBLE, FOLDER, attackers_in, read_leaves, read_metadata
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -169,9 +170,8 @@ def record_beside(file: Path) -> ModelRecord | None:
     if record is None and is_run(folder):
         record = _infer_record(folder)
         if is_checkpoint_file(file):  # unlike a snapshot, it does not name its attackers
-            from dsgd.storage.run_folder import RunFolder  # training needs no YAML
-
-            return replace(record, left_out={step_of(file.parent): RunFolder(folder).attackers})
+            started = json.loads((folder / "events.jsonl").read_bytes().partition(b"\n")[0])
+            return replace(record, left_out={step_of(file.parent): started.get(ATTACKERS, ())})
     return record
 
 

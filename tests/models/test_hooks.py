@@ -125,6 +125,7 @@ def test_a_folder_that_counted_the_contents_of_a_log_goes_on(tmp_path, monkeypat
     module = MODELS["method"](seen)
     with monkeypatch.context() as released:
         released.setattr(digests, "hook_logs", lambda value: {})
+        released.setattr("dsgd.recording.identity.SCHEME", 0)
         dsgd.train(model=module, out=tmp_path, **RUN)
     del seen[1:]
     assert dsgd.train(model=module, out=tmp_path, resume=True, **RUN).history[-1]["step"] == 2

@@ -132,7 +132,7 @@ def test_a_repeated_command_gives_the_numbers_of_the_edited_algorithm(dsgd_comma
 def test_a_folder_without_the_algorithm_s_code_is_reused_with_a_warning(dsgd_command, capsys):
     before, _, err = distance(dsgd_command, ALGORITHM, "a")
     assert "stale" not in err
-    (identity,) = Path("a").rglob("identity.json")
+    (identity,) = (file for file in Path("a").rglob("identity.json") if "Mine" in file.read_text())
     identity.unlink()
     again, trained, err = distance(dsgd_command, ALGORITHM, "a")
     assert (again, trained, err.count("stale")) == (before, 0, 1)

@@ -15,7 +15,9 @@ from dsgd.ensemble import rng
 from dsgd.gradients import Sam
 from dsgd.introspection.digests import read
 from dsgd.recording.recorded import Recorder
+from dsgd.training.provenance import corrections, fingerprint
 from dsgd.training.settings.registry import KINDS
+from tests.helpers.worlds import fault_warning
 from tests.recording.test_edited_components import CASES, SMALL
 from tests.recording.test_same_run import interrupt
 
@@ -402,8 +404,10 @@ class Flipped(torch.utils.data.Dataset):
         lambda p: {f"name{k}": p * (k == 3001) for k in range(5000)},
         lambda p: [{"name": "a", "flip": p * (k == 3001)} for k in range(5000)],
         lambda p: Path("flip.json").write_text(str(p)) and "flip.json",
+        lambda p: Path("flip.json").write_text(str(p)) and {"split": "train", "file": "flip.json"},
+        lambda p: Path("flip.json").write_text("") or {"file": "flip.json", "model": f"{p}/clip"},
     ],
-    ids=["dict", "nested", "large", "records", "file"],
+    ids=["dict", "nested", "large", "records", "file", "file among texts", "text beside a file"],
 )
 def test_what_a_lazy_dataset_holds_counts_and_its_cache_does_not(held):
     def sha256(dataset):
@@ -447,3 +451,14 @@ def test_the_seeds_of_an_earlier_release_stay_beside_new_ones(monkeypatch):
     del sys.modules["own_runs"]
     assert len([*Path("own_sweep/runs").iterdir()]) == 3
     assert sorted(map(str, dsgd.load_runs("own_sweep"))) == ["seed=0", "seed=1", "seed=2"]
+
+
+def test_a_correction_is_told_by_the_record_within_one_version(monkeypatch):
+    run = dsgd.Run(**SMALL)
+    first = dsgd.sweep([run], "sweep").result().folder
+    monkeypatch.setitem(corrections.FAULTS, "new", "all was wrong")
+    for module in (corrections, fingerprint):
+        monkeypatch.setattr(module, "corrections", lambda run: ["new"])
+    second = dsgd.sweep([run], "sweep").result().folder
+    warnings = [fault_warning(folder, run) for folder in (first, second)]
+    assert ["all was wrong" in warning for warning in warnings] == [True, False]

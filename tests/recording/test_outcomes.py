@@ -319,7 +319,6 @@ def record_other_version():
         note = {"format": manifest["format"], "versions": manifest["versions"] | {"dsgd": "0.5.99"}}
         with sealing(checkpoint, note) as copy, chdir(shutil.copytree(checkpoint, copy, dirs_exist_ok=True)):
             Path("MANIFEST.json").unlink()
-            substitute("state.json", r'"sources": "\w+', '"sources": "' + "0" * 64)
 
 
 EDITS = {

@@ -302,7 +302,7 @@ def test_a_folder_with_only_an_unknown_digest_continues_if_step_0_agrees(tmp_pat
         as_released(released)
         interrupt(made(), tmp_path)
     (tmp_path / "identity.json").unlink()
-    with pytest.raises(ConfigError, match="other numbers at step 0"):
+    with pytest.raises(ConfigError, match=r"a trial gives other|other numbers at step 0"):
         dsgd.train(made(shift=1), out=tmp_path, resume=True)
     assert same(dsgd.train(made(), out=tmp_path, resume=True), dsgd.train(made()))
     assert "model has a digest of an earlier kind" in capsys.readouterr().err

@@ -18,6 +18,8 @@ def test_a_program_prints_what_it_printed(program, tmp_path, monkeypatch, capsys
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(program), run_name="__main__")
     printed, then = capsys.readouterr().out, program.with_suffix(".txt").read_text("utf-8")
+    if program.stem == "figures_1" and program.parts[-3] == "0.2.0":  # its rows had the order of their folders' names
+        printed, then = ("\n".join(sorted(text.splitlines())) for text in (printed, then))
     assert NUMBER.sub("0", printed) == NUMBER.sub("0", then)
     # Another processor adds in another order.
     assert [*map(float, NUMBER.findall(printed))] == pytest.approx([*map(float, NUMBER.findall(then))], rel=1e-4)

@@ -15,7 +15,6 @@ import pytest
 import dsgd
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.stored import comparison
-from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.locks import LOCK, locked
 from dsgd.storage.run_folder import read_events, read_summary
 from dsgd.training.provenance.fingerprint import origin
@@ -168,13 +167,13 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
 
 
 @pytest.mark.slow
-def test_changed_data_are_refused_and_changed_sources_unless_accepted(dsgd_command, stopped, monkeypatch):
+def test_changed_data_are_refused_and_another_version_unless_accepted(dsgd_command, stopped, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(comparison, "data_digest", lambda run: "0" * 64)
         status, out, err = dsgd_command("resume", "here")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
     assert "the examples of digits have changed" in err
-    monkeypatch.setattr(comparison, "origin", lambda run: {**origin(run), "sources": f"{'9' * 64} with torch 9.9"})
+    monkeypatch.setattr(comparison, "torch_series", lambda: "9.9")
     status, out, err = dsgd_command("resume", "here", "--strict")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
     assert "here/checkpoints/ckpt-000013" in err
@@ -195,7 +194,6 @@ def test_a_run_goes_on_that_a_version_of_fewer_knobs_began(dsgd_command, signall
     described = Run.describe
     with monkeypatch.context() as older:
         older.setattr(Run, "describe", fewer)
-        older.setattr(Evidence, "config_digests", lambda self, run: [])
         signalled(13)
         assert dsgd_command("run", *SMALL, "--out", "here")[0] == 143
     signalled(30)

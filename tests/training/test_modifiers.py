@@ -228,6 +228,8 @@ def test_local_parameters_get_no_stability_prediction_and_folders_of_0_3_a_warni
     assert fault_warning(tmp_path / "run", run) == ""
     file = tmp_path / "run" / "env.json"
     file.write_text(json.dumps(json.loads(file.read_text()) | {"versions": {"dsgd": "0.3.0"}}))
+    assert fault_warning(tmp_path / "run", run) == ""  # its record of corrections decides
+    (tmp_path / "run" / "identity.json").unlink()
     assert "dsgd 0.3.0, whose numbers can be wrong (stability_edge" in fault_warning(tmp_path / "run", run)
     assert fault_warning(tmp_path / "run", small(algorithm="slowmo", learning_rate="cosine")) == ""  # mended in 0.3.0
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
+from types import FunctionType
 from typing import Any
 
 import numpy as np
@@ -22,6 +23,7 @@ from dsgd.data.lazy.parts import is_of_hugging_face
 from dsgd.data.lazy.reader import Reader
 from dsgd.introspection.digests import HASHED, MOST_NAMED, NUMBERS, UNREADABLE, Reading
 from dsgd.introspection.object_contents import attributes_of
+from dsgd.introspection.own_code import attributes_written
 from dsgd.introspection.torch_contents import Named
 
 BYTES = 2**26  # of the files in one list, or of one array
@@ -60,7 +62,7 @@ class DataReading(Reading):
     def _add_object(self, name: str, value: Any) -> None:
         import torch
 
-        if isinstance(value, random.Random | np.random.Generator | np.random.RandomState | torch.Generator):
+        if type(value) in (random.Random, np.random.Generator, np.random.RandomState, torch.Generator):
             self.found.append((name, "a generator"))  # whose state changes with each example
         elif isinstance(value, np.ndarray) and value.dtype.kind in "OU":
             self._add_row(name, value.ravel().tolist())
@@ -85,7 +87,9 @@ class DataReading(Reading):
         # The attributes show what the constructor did. It may read flags that decide nothing, and a folder's name.
         is_constructor = attribute in ("__init__", "__post_init__")
         is_cache = "cache" in attribute.lower() and isinstance(value, dict | list)
-        return not (is_constructor or is_cache) and super()._is_counted(kind, attribute, value)
+        methods = [one.__code__ for one in vars(kind).values() if isinstance(one, FunctionType)]
+        is_counter = type(value) is int and any(attribute in attributes_written(code) for code in methods)
+        return not (is_constructor or is_cache or is_counter) and super()._is_counted(kind, attribute, value)
 
     def _add_items(self, name: str, items: list[tuple[Any, Any]]) -> None:
         self._add_row(f"{name}.keys", [key for key, _ in items])
@@ -95,20 +99,25 @@ class DataReading(Reading):
         """Add a list: all of it if it has files, numbers, texts or rows of these, and else a part."""
         self.found.append((name, f"a row of {len(items)}"))
         kinds = {*map(type, items)}
+        are_texts = len(items) > 1 and all(issubclass(kind, str | PurePath) for kind in kinds)
         if len(items) > 2 and kinds in ({tuple}, {list}, {dict}) and _have_one_form(items):
             for column in items[0] if kinds == {dict} else range(len(items[0])):
                 self._add_row(f"{name}[{column}]", [item[column] for item in items])
         elif all(issubclass(kind, (*NUMBERS, np.number)) for kind in kinds):
             self._add_pieces(name, [repr(items).encode()])
-        elif len(items) > 1 and all(issubclass(kind, str | PurePath) for kind in kinds):
-            folder = next((one for one in ("", *self.folders) if os.path.isfile(os.path.join(one, items[0]))), None)
-            if folder is None:
-                self._add_pieces(name, map(os.fsencode, items))
-            else:
-                self._add_files(name, [os.path.join(folder, one) for one in items])
+        elif are_texts and (folder := self._folder_of(items)) is not None:
+            self._add_files(name, [os.path.join(folder, one) for one in items])
+        elif are_texts and len(items) > MOST_NAMED:
+            self._add_pieces(name, map(os.fsencode, items))
         else:
             for item in items[:: math.ceil(len(items) / ITEMS)]:
                 self.add(name, item)
+
+    def _folder_of(self, names: Sequence[str]) -> str | None:
+        """Return the folder in which these names are files, going by the first ones; None if there is none."""
+        first = names[:MOST_NAMED]
+        folders = (one for one in ("", *self.folders) if all(os.path.isfile(os.path.join(one, name)) for name in first))
+        return next(folders, None)
 
     def _add_files(self, name: str, paths: Sequence[str]) -> None:
         self.files.append(paths)

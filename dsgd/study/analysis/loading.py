@@ -15,7 +15,6 @@ from dsgd.quantities import number_in
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, of_the_run, short, with_whole_lists
-from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.run_index import INDEX, Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record
 from dsgd.study.analysis.arms import RATE, rate_in, scaled_rates, value_text
@@ -79,18 +78,7 @@ def load_runs(*folders: str | Path, replaced: bool = False) -> Results:
     """
     reading = Reading([*map(Path, folders)], replaced)
     reading.check(RESULTS)
-    results = reading.results(RESULTS)
-    # Released programs print `grid(make, graph=["ring", "star"])`, which names nothing, in the order of the folders.
-    if all(map(_has_free_keyword, reading.runs)) and not any(key._alias for key in results):
-        reading.runs = [run for _, runs in reading.folders for run in sorted(runs, key=lambda run: run.path)]
-        return reading.results(RESULTS)
-    return results
-
-
-def _has_free_keyword(run: StoredRun) -> bool:
-    """Return True for a run whose key has a factory's keyword that is no setting of `Run` or of an equivalence."""
-    settings = {*run.entry.config, *FIRST_SETTINGS, "n", "lr", "batch"}
-    return is_from_python(run) and any(name.partition(".")[0] not in settings for name in run.entry.key)
+    return reading.results(RESULTS)
 
 
 class Reading:

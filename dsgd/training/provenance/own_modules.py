@@ -64,13 +64,13 @@ class Loader(SourceLoader):
     """Run bytes that were read before, without reading the file again. A package's data files are read from disk."""
 
     def __init__(self, path: str, source: bytes) -> None:
-        self.path, self.source = path, source
+        self.path, self.kept_source = path, source
 
     def get_filename(self, fullname: str) -> str:
         return self.path
 
     def get_data(self, path: str) -> bytes:
-        return self.source if path == self.path else Path(path).read_bytes()
+        return self.kept_source if path == self.path else Path(path).read_bytes()
 
     def get_resource_reader(self, fullname: str) -> FileReader:
         return FileReader(cast("FileLoader", self))  # it uses the path alone
@@ -212,7 +212,7 @@ def _loaded_otherwise(module: Module) -> bool:
     """
     loaded = sys.modules.get(module.name)
     if isinstance(loader := _loader_of(loaded), Loader):
-        return (loader.path, loader.source) != (module.file, module.source)
+        return (loader.path, loader.kept_source) != (module.file, module.source)
     return loaded is not None and _READ.get(module.name, module) != module
 
 
@@ -250,7 +250,7 @@ def _along(wanted: str, home: Sequence[str], beside: Path) -> Iterator[Module]:
         if spec is None or not _is_users(spec):
             return
         if spec.has_location and spec.origin:
-            ran = spec.loader.source if isinstance(spec.loader, Loader) and name.startswith(ROOMS) else None
+            ran = spec.loader.kept_source if isinstance(spec.loader, Loader) and name.startswith(ROOMS) else None
             yield _read(name, spec.origin, ran)
         within = spec.submodule_search_locations
         if within is None:

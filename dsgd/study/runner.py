@@ -106,7 +106,6 @@ def conduct(
     words: Sequence[str] = (),
     where: Sequence[str] = (),
     tell: Callable[[str], None] = lambda sentence: None,
-    key: Callable[[Run], str] | None = None,
     runs_a_worker: int = RUNS_A_WORKER,
     checkpoint_every: int = 0,
     track: Sequence[str] = (),
@@ -131,7 +130,6 @@ def conduct(
         words: The same changes as on the command line. With "task.download=true", missing data are downloaded.
         where: The overrides for the backend. They are stored with `words` for the command that continues the study.
         tell: Receives a message when the seeds are doubled.
-        key: Returns the name under which a run is stored; by default a digest of all that decides its result.
         runs_a_worker: The fewest missing runs for which a worker is started.
         checkpoint_every: The steps between two checkpoints of a run, besides those every ten minutes.
         track: Experiment loggers by name: tensorboard, wandb, mlflow.
@@ -152,7 +150,7 @@ def conduct(
     from dsgd.study.sweeps.trainer import Execution
 
     study = find_study(study) if isinstance(study, str) else study
-    job = replace(StudyJob.of(study, preset, seed, words, changes or {}), key=key, tell=tell)
+    job = replace(StudyJob.of(study, preset, seed, words, changes or {}), tell=tell)
     folder = Path(out) if out is not None else study_folder(study, preset, seed, words)
     execution = Execution(
         backend=backend or LocalBackend(),
@@ -177,7 +175,6 @@ class StudyJob:
     preset: str
     settings: Any
     words: Sequence[str] | None
-    key: Callable[[Run], str] | None = None
     tell: Callable[[str], None] = say
     download: bool = False
 
@@ -322,12 +319,11 @@ def _trained(job: StudyJob, runs: Mapping[Any, Run], trainer: Trainer) -> tuple[
     """Train the missing runs; return the folders of all runs and the number trained."""
     from dsgd.data.download import with_download
     from dsgd.study.sweeps.placement import place
-    from dsgd.training.provenance.fingerprint import key
 
     if job.download:  # for data that the settings do not name
         runs = {label: with_download(run) for label, run in runs.items()}
     keys = {str(label): label for label in runs}
-    placed = place(trainer.kept.folder, {text: runs[label] for text, label in keys.items()}, keys, key=job.key or key)
+    placed = place(trainer.kept.folder, {text: runs[label] for text, label in keys.items()}, keys)
     marking = {"study": study_name(job.study)}
     if trainer.kept.command:
         marking["command"] = shlex.join(trainer.kept.command[:-2])  # without --out, since the folder may move

@@ -3,12 +3,18 @@
 import pytest
 
 from dsgd.study.runner import conduct
+from dsgd.study.sweeps import placement
+from dsgd.training.provenance import fingerprint
 from tests.helpers.fake_study import Trainer, a_study, key
 
 
 @pytest.fixture
-def run_study(tmp_path):
+def run_study(tmp_path, monkeypatch):
+    monkeypatch.setattr(fingerprint, "key", key)
+    monkeypatch.setattr(fingerprint, "contents_digest", lambda run: "")
+    monkeypatch.setattr(placement, "settle_code", lambda runs: None)
+
     def run(study=None, train=None, out=tmp_path / "out", **how):
-        return conduct(study or a_study(), out=out, backend=train or Trainer(), key=key, **how)
+        return conduct(study or a_study(), out=out, backend=train or Trainer(), **how)
 
     return run

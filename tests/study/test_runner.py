@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd.study.runner import StudyError, conduct
+from dsgd.study.runner import StudyError
 from tests.helpers.fake_study import FakeRun, Settings, Trainer, a_study, key
 from tests.helpers.waiting import DEADLINE, Clock, alive, until
 
@@ -169,12 +169,13 @@ def test_the_folder_of_another_study_is_refused(run_study):
         run_study(other)
 
 
-def test_nothing_is_made_when_the_data_is_missing(tmp_path):
+def test_nothing_is_made_when_the_data_is_missing(run_study, tmp_path, monkeypatch):
     def missing(run):
         raise FileNotFoundError("Fashion-MNIST is not there: make data")
 
+    monkeypatch.setattr("dsgd.training.provenance.fingerprint.key", missing)
     with pytest.raises(FileNotFoundError, match="make data"):
-        conduct(a_study(), out=tmp_path / "out", backend=Trainer(), key=missing)
+        run_study()
     assert not (tmp_path / "out").exists()
 
 

@@ -15,6 +15,7 @@ from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import jsonable, read_history, read_summary, to_json, write_summary
 from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
+from dsgd.training.provenance import fingerprint
 from dsgd.training.provenance.own_parts import described, own_parts
 from dsgd.training.settings.named_network import network_files
 
@@ -41,18 +42,16 @@ class Sources:
     Args:
         runs: The runs by their labels.
         folders: Their folders.
-        key: Returns the digest of a run's training.
         is_done: Says if a folder holds a finished run with the data of this label's run.
     """
 
     runs: Mapping[str, Run]
     folders: Mapping[str, Path]
-    key: Callable[[Run], str]
     is_done: Callable[[Path, str], bool]
 
     def of(self, missing: Mapping[str, object]) -> dict[str, Path]:
         """Return a folder for each missing run that needs no training: a finished one, or that of another missing."""
-        keys = {label: self.key(self.runs[label]) for label in self._concerned(missing)}
+        keys = {label: fingerprint.key(self.runs[label]) for label in self._concerned(missing)}
         # Modules of the user's may give other numbers under one key.
         named = {label: self.folders[label].with_name(key) for label, key in keys.items()}
         alike = distinct_folders({label: self.runs[label] for label in keys}, named)

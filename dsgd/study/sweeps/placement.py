@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from numbers import Real
 from pathlib import Path
@@ -39,7 +39,6 @@ class Placed:
     folders: Mapping[str, Path]
     request: Request
     earlier: Sequence[Request]
-    key: Callable[[Run], str]
     has_old_runs: bool = False  # see `with_shared_rules`
 
     def with_unsupported(self, reasons: Mapping[str, str], keys: Mapping[str, object]) -> Placed:
@@ -53,7 +52,6 @@ def place(
     runs: Mapping[str, Run],
     keys: Mapping[str, object] | None = None,
     prefixes: Mapping[str, str] | None = None,
-    key: Callable[[Run], str] = fingerprint.key,
     **request: Any,
 ) -> Placed:
     """Return the runs with their folders; equal runs share one. This writes nothing.
@@ -63,25 +61,23 @@ def place(
         runs: The runs by their labels.
         keys: The `Key` or the name of each run. Runs with other values of a swept setting never replace each other.
         prefixes: The readable beginning of each new folder's name.
-        key: Returns the digest of all that decides a run's result.
         request: Further fields of the `Request`.
 
     Raises:
         FileNotFoundError: A run's data are missing.
     """
-    if key is fingerprint.key:
-        settle_code(runs.values())
+    settle_code(runs.values())
     earlier, last_order = related_requests(folder, (jsonable(described(run)) for run in runs.values()))
     stored = [*_latest(earlier)]
     runs, has_old_runs = with_shared_rules(folder, runs, stored)
-    entries = {label: _entry(label, run, key) for label, run in runs.items()}
+    entries = {label: _entry(label, run) for label, run in runs.items()}
     own = {
         label: f"{prefixes[label]}-{one.digest[:SHORT]}" if prefixes else one.digest for label, one in entries.items()
     }
     by_digest, by_settings = defaultdict(list), defaultdict(list)
     for old in stored:
         by_digest[old.digest].append(old.name)
-    if key is fingerprint.key and any(entry.digest not in by_digest for entry in entries.values()):
+    if any(entry.digest not in by_digest for entry in entries.values()):
         for old in stored:
             by_settings[settings_text(old.config)].append(old)
     for label, entry in entries.items():
@@ -103,7 +99,7 @@ def place(
         named=request.get("named") or names_in((keys or {}).values()),
         tuned=request.get("tuned") or _tuned_values(runs, keys or {}),
     )
-    return Placed(runs, folders, Request([*entries.values()], **request), earlier, key, has_old_runs)
+    return Placed(runs, folders, Request([*entries.values()], **request), earlier, has_old_runs)
 
 
 def _tuned_values(runs: Mapping[str, Run], keys: Mapping[str, object]) -> dict[str, Any]:
@@ -111,23 +107,21 @@ def _tuned_values(runs: Mapping[str, Run], keys: Mapping[str, object]) -> dict[s
     return {label: jsonable(own) for label, own in values.items() if own}
 
 
-def digest_of(run: Run, key: Callable[[Run], str] = fingerprint.key) -> str:
+def digest_of(run: Run) -> str:
     """Return the digest that names a run's new folder, and by which the index finds it at once."""
-    return folder_name(run, key(run))
+    return folder_name(run, fingerprint.key(run))
 
 
-def _entry(label: str, run: Run, key: Callable[[Run], str]) -> Entry:
+def _entry(label: str, run: Run) -> Entry:
     """Return a run's entry in the index, without its folder and its swept settings."""
     config = jsonable(described(run) | plugins.recorded())
-    entry = Entry("", label, digest=digest_of(run, key), config=config)
-    if key is not fingerprint.key:
-        return entry
-    return replace(entry, code_digest=fingerprint.contents_digest(run), scheme=SCHEME, classes=class_digests(run))
+    contents, classes = fingerprint.contents_digest(run), class_digests(run)
+    return Entry("", label, {}, digest_of(run), config, code_digest=contents, scheme=SCHEME, classes=classes)
 
 
 def is_recorded_run(folder: Path, old: Entry, run: Run) -> bool:
     """Return True if a run has the settings, the code and the data of an entry in a folder's index."""
-    new = _entry(old.label, run, fingerprint.key)
+    new = _entry(old.label, run)
     return settings_text(old.config) == settings_text(new.config) and _has_contents(folder, old, new, run)
 
 

@@ -58,7 +58,11 @@ def changed_defaults() -> dict[str, Any]:
 def completed(config: Mapping[str, Any], defaults: Defaults = FIRST_DEFAULTS) -> dict[str, Any]:
     """Return a run's configuration with all settings, in which each registered part has all its parameters."""
     settings = {**config} | {name: defaults[name] for name in FIRST_SETTINGS if name not in config}
-    return {name: completed_setting(name, value, defaults) for name, value in settings.items()}
+    found = {name: completed_setting(name, value, defaults) for name, value in settings.items()}
+    word = settings["algorithm"]
+    if isinstance(word, str) and found["algorithm"] == completed_setting("algorithm", word, changed_defaults()):
+        found["algorithm"] = word  # it still means the same, and a run keeps the word `dsgd` only in this form
+    return found
 
 
 def completed_setting(name: str, stored: Any, defaults: Defaults = FIRST_DEFAULTS) -> Any:

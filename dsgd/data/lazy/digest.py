@@ -108,7 +108,7 @@ class DataReading(Reading):
         elif are_texts and (folder := self._folder_of(items)) is not None:
             self._add_files(name, [os.path.join(folder, one) for one in items])
         elif are_texts and len(items) > MOST_NAMED:
-            self._add_pieces(name, map(os.fsencode, items))
+            self._add_pieces(name, [os.fsencode("\0".join(map(str, items)))])
         else:
             for item in items[:: math.ceil(len(items) / ITEMS)]:
                 self.add(name, item)
@@ -121,8 +121,7 @@ class DataReading(Reading):
 
     def _add_files(self, name: str, paths: Sequence[str]) -> None:
         self.files.append(paths)
-        names = (os.fsencode(os.path.basename(path)) for path in paths)
-        self._add_pieces(name, _files(paths) if self.entries else names)
+        self._add_pieces(name, _files(paths) if self.entries else map(os.fsencode, map(os.path.basename, paths)))
 
     def _add_pieces(self, name: str, pieces: Iterable[bytes]) -> None:
         self.found.append((name, _digest(pieces)))

@@ -33,8 +33,6 @@ from topologies.formats.files import version
 FILES, FILE_BYTES = 16_384, 2**28  # of each split, the most that is compared
 PIECES = 8  # of a file that is larger than its share of the bytes
 EXAMPLES, FEWEST_EXAMPLES, EXAMPLE_BYTES = 256, 16, 2**24
-# A single file of these kinds has been read already, like a table of labels, or it is being written, like a log.
-TEXTS = (".log", ".txt", ".out", ".csv", ".json", ".jsonl", ".yaml")
 TOLERANCE = 1e-4  # relative to an example's size, since another processor rounds a transform differently
 REMEDY = "give all nodes the same data, or keep the data inside the project and let dsgd send them (backend.send)"
 
@@ -143,9 +141,7 @@ def _sample(split: Source | FileRows) -> SplitSample:
     if isinstance(split, FileRows):
         return SplitSample(*_hash_lists([[str(split.file.path)]]), np.empty(0), np.empty(0))
     reader = split.reader
-    lists = [
-        paths for paths in read_data(reader, entries=False).files if len(paths) > 1 or not paths[0].endswith(TEXTS)
-    ]
+    lists = read_data(reader, entries=False).data_files
     count = min(EXAMPLES, max(FEWEST_EXAMPLES, EXAMPLE_BYTES // (4 * max(1, math.prod(split.one)))))
     drawn = generator(0, "verified").permutation(int(reader.starts[-1]))[:count]
     rows = np.union1d(drawn, reader.starts[:-1])  # with each replica's first example

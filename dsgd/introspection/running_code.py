@@ -16,7 +16,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from functools import lru_cache
 from importlib.machinery import SourceFileLoader
-from importlib.util import decode_source
+from importlib.util import decode_source, resolve_name
 from io import StringIO
 from pathlib import Path
 from tokenize import TokenError
@@ -27,8 +27,9 @@ from dsgd._imports import IMPORTED_AT
 from dsgd.introspection.calls import once_per_call
 from dsgd.introspection.own_code import code_digest, file_of, without_docstrings
 
-KEPT = "__dsgd_source__"  # in a module: its spec, which a reload replaces, and its source
+KEPT = "__dsgd_source__"  # in a module: its spec, which a reload replaces, its source, and if that was edited
 COMPILE = SourceFileLoader.source_to_code  # pytest's loader, for one, rewrites the code
+CONSTANTS = (int, float, str, tuple, list, dict)
 LAYOUT = ("NOP", "EXTENDED_ARG")  # instructions that depend on lines
 OF_CLASS_TEXT = ("__doc__", "__firstlineno__")  # what the body of a class stores about its text
 
@@ -52,7 +53,9 @@ def _kept_source(namespace: dict[str, Any]) -> bytes:
     spec = namespace.get("__spec__")
     if KEPT not in namespace or namespace[KEPT][0] is not spec:
         given = getattr(namespace.get("__loader__"), "kept_source", None)  # dsgd's own loader has it
-        namespace[KEPT] = spec, _read(namespace["__file__"]) if given is None else given
+        source = _read(namespace["__file__"]) if given is None else given
+        is_new_code = KEPT in namespace and code_digest(source) != code_digest(namespace[KEPT][1])
+        namespace[KEPT] = spec, source, is_new_code
     return bytes(namespace[KEPT][1])
 
 
@@ -62,6 +65,30 @@ def is_module_edited(name: str) -> bool:
     if file is None or not Path(file).is_file():
         return False
     return code_digest(_read(file)) != code_digest(source_of_module(name, file))
+
+
+def origin_of_old_value(name: str) -> str | None:
+    """Return a module that was edited and reloaded, if this one still has a constant's old value from it."""
+    namespace = vars(sys.modules[name])
+    for module, member, alias in _imported_names(_kept_source(namespace), namespace.get("__package__") or ""):
+        origin = vars(sys.modules[module]) if file_of(module) else {}
+        if KEPT in origin and origin[KEPT][2]:
+            values = origin.get(member), namespace.get(alias)
+            if all(isinstance(value, CONSTANTS) for value in values) and repr(values[0]) != repr(values[1]):
+                return module
+    return None
+
+
+@lru_cache(maxsize=256)
+def _imported_names(source: bytes, package: str) -> list[tuple[str, str, str]]:
+    """List the module, the name and the alias of each `from ... import` at the top level of a source."""
+    try:
+        nodes = [node for node in ast.parse(source).body if isinstance(node, ast.ImportFrom)]
+        modules = [resolve_name("." * node.level + (node.module or ""), package) for node in nodes]
+    except (SyntaxError, ValueError, ImportError):
+        return []
+    pairs = zip(modules, nodes, strict=True)
+    return [(module, one.name, one.asname or one.name) for module, node in pairs for one in node.names]
 
 
 def is_function_edited(function: FunctionType) -> bool:

@@ -2,15 +2,14 @@
 
 import importlib
 import shutil
+import subprocess
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 import torch
 
 import dsgd
-from dsgd.backends import BACKENDS
 from dsgd.ensemble import rng
 from dsgd.gradients import Sam
 from dsgd.introspection.digests import read
@@ -310,18 +309,60 @@ def test_a_later_edit_neither_stops_nor_misnames_a_run(edit, monkeypatch):
     assert tune() == trained
 
 
+SCRIPT = """
+from dataclasses import dataclass
+from pathlib import Path
+import torch
+import dsgd
+from dsgd.backends import BACKENDS
+from helper import helped
+
+class Net(torch.nn.Linear):
+    def forward(self, x):
+        return super().forward(x.flatten(1)) * helped() * 1
+
+@dataclass(frozen=True)
+class Editing(BACKENDS["processes"]):
+    def train(self, *arguments):
+        for file, old, new in (("helper.py", "return 1", "return 2"), (__file__, "() " + "* 1", "() * 3")):
+            Path(file).write_text(Path(file).read_text().replace(old, new))
+        return super().train(*arguments)
+
+if __name__ == "__main__":
+    run = dsgd.Run(model=Net(64, 10), n=2, steps=2)
+    torch.testing.assert_close(dsgd.train(run).params, dsgd.train(run, backend=Editing()).params)
+"""
+
+
 @pytest.mark.thorough
 def test_a_worker_runs_the_code_of_the_call_s_start():
+    Path("helper.py").write_text(HELPER)
+    Path("script.py").write_text(SCRIPT)
+    subprocess.run([sys.executable, "script.py"], check=True)
+    assert "helped() * 3" in Path("script.py").read_text()
+
+
+def test_a_reloaded_constant_must_reach_the_module_that_imported_it():
     project = Project("module")
-    expected = dsgd.train(project.run()).params
+    project.write("project", "GLOBAL = 1", "from late import LATE as GLOBAL")
+    first = project.folder()
+    project.write("late", "1", "2", loads=False)
+    importlib.reload(sys.modules["late"])
+    with pytest.raises(dsgd.ConfigError, match=r"late\.py changed .* importlib.reload on project"):
+        project.folder()
+    importlib.reload(project.module)
+    assert project.folder() != first
 
-    @dataclass(frozen=True)
-    class Late(BACKENDS["processes"]):
-        def train(self, *arguments):
-            project.write("helper", "return 1", "return 2", loads=False)
-            return super().train(*arguments)
 
-    torch.testing.assert_close(dsgd.train(project.run(), backend=Late()).params, expected)
+def test_a_lazy_task_whose_files_have_changed_is_refused():
+    files = [Path("a.bin"), Path("b.bin")]
+    for file in files:
+        file.write_bytes(b"1")
+    run = dsgd.Run(**SMALL | {"task": dsgd.data.from_torch(Flipped(files), Flipped(None), lazy=True)})
+    dsgd.sweep([run], "sweep")
+    files[1].write_bytes(b"22")
+    with pytest.raises(dsgd.UserError, match=r"b\.bin has changed since the task was created"):
+        dsgd.sweep([run], "sweep")
 
 
 def test_loading_warns_of_an_edit_in_an_imported_file():

@@ -179,8 +179,11 @@ def _of_run(found: Facts) -> str:
 
 
 def _surroundings(config: Mapping[str, Any]) -> dict[str, str]:
-    """Name the links, the attack and the aggregation unless they are the default ones, and the network if any."""
+    """Name the links, the attack and the aggregation unless they are the default ones, and likewise a few others."""
     found = named_in(config)
+    for name, usual in (("loss", "of_task"), ("pretraining", "scratch")):
+        if isinstance(part := config.get(name), dict) and part.get("name") != usual:
+            found[name] = spelled(part)
     if (network := config.get("network")) is not None:
         from dsgd.study.analysis.networks import name_of_network
 

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first
-SETUP = ("model", "task", "topology", "optimizer", "learning_rate", "algorithm", "gradient", "batch_size", *LENGTHS)
+SETUP = ("model", "task", "topology", "optimizer", "learning_rate", "algorithm", "gradient", "loss", "pretraining")
 LONGEST_LINE = 120  # characters of a single run's evaluations that fit beside each other
 
 
@@ -114,7 +114,7 @@ def _setup(records: Sequence[Record], arms: Arms) -> Table:
     configs = [record.config for record in comparable_records(records)]
     differing = {path.partition(".")[0] for path in of_the_run(differences(configs)[0])} - {SEED, "plugins"}
     rows = []
-    for name in dict.fromkeys([*SETUP, *named_in(configs[0]), *sorted(differing)]):
+    for name in dict.fromkeys([*SETUP, "batch_size", *LENGTHS, *named_in(configs[0]), *sorted(differing)]):
         groups: dict[str, list[int]] = {}
         for run, config in enumerate(configs):
             groups.setdefault(repr(config.get(name)), []).append(run)

@@ -22,7 +22,7 @@ from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
-from dsgd.data.lazy.digest import read_data
+from dsgd.data.lazy.digest import check_files_unchanged, read_data
 from dsgd.data.lazy.parts import DEEPEST, Part, is_of_hugging_face, part_of
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source, measured
@@ -328,4 +328,6 @@ def _described(split: _Split) -> Iterator[bytes]:
     yield f"{split.labels.shape} {shown(split.reader.arguments)}".encode()
     for part in split.reader.parts:
         yield part.indices.tobytes() + (b"" if part.weights is None else part.weights.tobytes())
-    yield read_data(split.reader).sha256.encode()
+    reading = read_data(split.reader)
+    check_files_unchanged(split.reader, reading)  # the first check notes their versions
+    yield reading.sha256.encode()

@@ -21,16 +21,19 @@ import numpy as np
 
 from dsgd.data.lazy.parts import is_of_hugging_face
 from dsgd.data.lazy.reader import Reader
+from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, MOST_NAMED, NUMBERS, UNREADABLE, Reading
 from dsgd.introspection.object_contents import attributes_of
 from dsgd.introspection.own_code import attributes_written
 from dsgd.introspection.torch_contents import Named
+from topologies.formats.files import version
 
 BYTES = 2**26  # of the files in one list, or of one array
 FILES = 4096  # of one list whose content counts
 ITEMS = 1024  # of a list of anything else than files, numbers, texts and rows of these
 PIECES = 64  # of an array that is larger than the budget
 FOLDERS = ("root", "dir", "folder", "path")  # in the name of an attribute
+TEXTS = (".txt", ".csv", ".json", ".jsonl", ".yaml")
 LOGS = (".log", ".out")  # files that a data set writes
 
 
@@ -45,6 +48,11 @@ class DataReading(Reading):
 
     folders: Sequence[str] = ()
     files: list[Sequence[str]] = field(default_factory=list)
+
+    @property
+    def data_files(self) -> list[Sequence[str]]:
+        """Return the lists of files, without single texts: those have been read already, or are being written."""
+        return [paths for paths in self.files if len(paths) > 1 or not paths[0].endswith(TEXTS)]
 
     def add(self, name: str, value: Any) -> None:
         """Add the parts of a value, or the content of the file that it names."""
@@ -142,6 +150,16 @@ def read_data(reader: Reader, entries: bool = True) -> DataReading:
     for part in reader.parts:
         reading.add("", (part.dataset, part.collate))
     return reading
+
+
+def check_files_unchanged(reader: Reader, reading: DataReading) -> None:
+    """Raise InputError if files have changed since the first check, whose labels and test inputs a task keeps."""
+    sample = (path for paths in reading.data_files for path in paths[:: math.ceil(len(paths) / FILES)])
+    versions = vars(reader).setdefault("_file_versions", {})
+    for path in sample:
+        now = version(Path(path))
+        if versions.setdefault(path, now) != now:
+            raise InputError(f"task: {path} has changed since the task was created; create it again by from_torch")
 
 
 def folders_of(attributes: Mapping[str, Any]) -> dict[str, str]:

@@ -6,14 +6,21 @@ import sys
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import FunctionType
 
 from dsgd.errors import ConfigError
 from dsgd.introspection.calls import CALL, new_call, once_per_call
 from dsgd.introspection.digests import Reading, read
 from dsgd.introspection.own_code import file_of
-from dsgd.introspection.running_code import is_function_edited, is_module_edited, source_of_module
+from dsgd.introspection.running_code import (
+    KEPT,
+    is_function_edited,
+    is_module_edited,
+    origin_of_old_value,
+    source_of_module,
+)
 from dsgd.training.provenance.fingerprint import lazy_readings, own_modules
-from dsgd.training.provenance.own_modules import ROOMS, Module, importable, module_of
+from dsgd.training.provenance.own_modules import ROOMS, Loader, Module, importable, module_of
 from dsgd.training.provenance.own_parts import custom_code
 from dsgd.training.run import Run
 
@@ -64,29 +71,53 @@ def settle_code(runs: Collection[Run], is_recorded: bool = True) -> None:
 
     if (call := CALL.get()) and call.may_refuse:
         call.may_refuse = False
-        for module in _running_modules():
-            if is_module_edited(module.name):
-                raise _edited(module.file, module.name)
-        for function in functions:
-            home = function.__globals__.get("__name__")
-            if home != "__main__" and is_function_edited(function):
-                raise _edited(function.__code__.co_filename, str(home))
+        _refuse_old_code(functions)
 
 
-def _edited(file: str, module: str) -> ConfigError:
+def _refuse_old_code(functions: list[FunctionType]) -> None:
+    modules = _running_modules()
+    for module in modules:
+        if is_module_edited(module.name):
+            raise _edited(module.file, f"call importlib.reload on {module.name} and on the modules that import from it")
+    for module in modules:
+        if origin := origin_of_old_value(module.name):
+            raise _edited(str(file_of(origin)), f"also call importlib.reload on {module.name}, which imports from it")
+    for function in functions:
+        home = function.__globals__.get("__name__")
+        if home != "__main__" and is_function_edited(function):
+            remedy = f"call importlib.reload on {home}, if you have not, and then on each module that imports from it"
+            raise _edited(function.__code__.co_filename, f"the run has the old {function.__qualname__}, so {remedy}")
+
+
+def _edited(file: str, remedy: str) -> ConfigError:
     return ConfigError(
-        f"{Path(file).name} changed since it was imported; reload it: restart Python, or call importlib.reload on "
-        f"{module} and on the modules that import from it, and repeat your `from ... import` lines"
+        f"{Path(file).name} changed since it was imported; reload it: {remedy}. Then repeat your `from ... import` "
+        "lines, and create the run again; or restart Python"
     )
 
 
 class RunningCode:
     """Makes a worker that unpickles it import the modules that this call runs, whatever their files say by then."""
 
-    def __reduce__(self) -> tuple[Callable[..., None], tuple[list[Module]]]:
-        return _serve, ([module for module in _running_modules() if not module.name.startswith(ROOMS)],)
+    def __reduce__(self) -> tuple[Callable[..., None], tuple[object, ...]]:
+        modules = [module for module in _running_modules() if not module.name.startswith(ROOMS)]
+        script = file_of("__main__") if "__main__" in _names() else None
+        return _serve, (modules, script and module_of("__main__", script, source_of_module("__main__", script)))
 
 
-def _serve(modules: list[Module]) -> None:
+def _serve(modules: list[Module], script: Module | None) -> None:
+    """Replace what a new process has imported from edited files: it begins by running the script and its imports."""
+    edited = [one for one in modules if one.name in sys.modules and not _is_running(one)]
+    for module in modules if edited else ():
+        sys.modules.pop(module.name, None)
     with importable(modules):
         pass
+    if script and script.source and file_of("__main__") and (edited or not _is_running(script)):
+        main = sys.modules["__main__"]
+        vars(main).pop(KEPT, None)
+        main.__loader__ = loader = Loader(script.file, script.source)
+        loader.exec_module(main)  # under the name __mp_main__
+
+
+def _is_running(module: Module) -> bool:
+    return source_of_module(module.name, module.file) == module.source

@@ -16,7 +16,7 @@ from typing import Any
 from dsgd.algorithms.traits import is_built_in
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.data.groups import column_digest, column_of
-from dsgd.data.lazy.digest import read_data
+from dsgd.data.lazy.digest import check_files_unchanged, read_data
 from dsgd.data.lazy.reader import Reader
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.representatives import source_of
@@ -138,7 +138,9 @@ def lazy_readings(run: Run) -> list[Reading]:
 
 @once_per_call
 def _read_lazy(reader: Reader) -> Reading:
-    return read_data(reader, entries=False)
+    reading = read_data(reader, entries=False)
+    check_files_unchanged(reader, reading)
+    return reading
 
 
 def _modules(value: Any) -> Iterator[str]:

@@ -40,6 +40,7 @@ from dsgd.introspection.torch_contents import Named, entries_of, graph_of, insid
 NUMBERS = (bool, int, float, complex, type(None))
 PLAIN = (*NUMBERS, str, bytes)
 HASHED, UNREADABLE = "#", "unreadable "  # begin the text of a part
+ONLY_READ = ".only_read["  # in the name of an item that a function reads from a dict that it also fills
 MOST_NAMED = 32  # items of a container with a name each; a longer one is a single part
 # Hugging Face keeps Python's salted hash of a configuration, and the versions that made it. A wrapper, such as
 # `staticmethod`, copies the docstring and the module of its function.
@@ -237,8 +238,10 @@ class Reading:
             self._add_code(own, function)
             there = function.__globals__
             outside |= {one: there[one] for one in own_code.globals_read(code) if one in there}
-            for log in () if self.logs else own_code.names_written(code):
-                outside.pop(log, None)
+            for log in () if self.logs else sorted(own_code.names_written(code)):
+                if type(table := outside.pop(log, None)) is dict:  # it may hold settings beside a counter
+                    settings = (key for key in own_code.keys_only_read(code, log) if _is_plain(table.get(key)))
+                    outside |= {f"{log}{ONLY_READ}{key}]": table.get(key) for key in settings}
         attributes = own_code.attributes_read(code)
         for variable, value in (*given.items(), *outside.items()):
             self.variables.append((f"{own}.{variable}", code, variable))

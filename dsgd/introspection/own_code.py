@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from functools import cache, lru_cache
 from importlib.machinery import PathFinder
 from importlib.util import resolve_name
+from itertools import pairwise
 from pathlib import Path
 from types import CodeType, FunctionType
 from typing import Any, Literal
@@ -202,6 +203,14 @@ def names_written(code: CodeType) -> set[str]:
         if operation in ("LOAD_GLOBAL", "LOAD_DEREF") and (fills or stores):
             written.add(name)
     return written
+
+
+def keys_only_read(code: CodeType, variable: str) -> list[str]:
+    """List the constant keys by which a function reads a dict, and never assigns to it."""
+    steps = _instructions(code)
+    stores = (key for (_, key), (then, _) in pairwise(steps) if then in ("STORE_SUBSCR", "COPY") and type(key) is str)
+    read = {use[0][1:-1] for use in members_read(code, variable) if use and use[0].startswith("[")}
+    return sorted(read - {*stores})
 
 
 def fills(code: CodeType, name: str, attribute: bool) -> Iterator[Literal["whole", "items"] | None]:

@@ -503,3 +503,42 @@ def test_a_correction_is_told_by_the_record_within_one_version(monkeypatch):
     second = dsgd.sweep([run], "sweep").result().folder
     warnings = [fault_warning(folder, run) for folder in (first, second)]
     assert ["all was wrong" in warning for warning in warnings] == [True, False]
+
+
+def test_a_lazy_run_of_an_earlier_scheme_is_never_reused(monkeypatch):
+    def folders():
+        tasks = [dsgd.data.from_torch(Flipped({"flip": p}), Flipped(None), lazy=True) for p in (0.2, 0.3)]
+        results = dsgd.sweep([dsgd.Run(**SMALL | {"task": task}) for task in tasks], "sweep")
+        return {path for path, _ in results._recorded.values()}
+
+    with monkeypatch.context() as earlier:
+        earlier.setattr("dsgd.data.lazy.digest.DataReading._add_items", lambda *_: None)  # it left out dicts
+        for module in ("dsgd.recording.identity", "dsgd.study.sweeps.placement"):
+            earlier.setattr(f"{module}.SCHEME", 0)
+        shared = folders()
+    assert (len(shared), len(folders() - shared)) == (1, 2)
+
+
+def test_the_files_of_a_folder_count_if_a_dataset_lists_none():
+    def sha256(root, content):
+        Path(root).mkdir()
+        Path(root, "0.json").write_text(content)
+        dataset = Flipped(None)
+        dataset.root = root
+        return dsgd.data.from_torch(dataset, dataset, lazy=True).sha256
+
+    assert sha256("clean", "1") == sha256("copy", "1") != sha256("poisoned", "2")
+
+
+def test_a_setting_counts_beside_a_counter_in_one_dict():
+    table = {"calls": 0, "scale": 1}
+
+    def scale():
+        table["calls"] += 1
+        return table["scale"] * (table["calls"] > 0)
+
+    before = read(scale, logs=False).sha256
+    scale()
+    assert read(scale, logs=False).sha256 == before
+    table["scale"] = 3
+    assert read(scale, logs=False).sha256 != before

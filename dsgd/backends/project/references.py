@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -15,7 +14,7 @@ import numpy as np
 import torch
 
 from dsgd.data.changes import file_and_member
-from dsgd.data.lazy.digest import folders_of
+from dsgd.data.lazy.digest import OUTPUTS, folders_of
 from dsgd.data.lazy.reader import Reader
 from dsgd.introspection.own_code import file_of, is_installed
 from dsgd.training.provenance.plugins import carried
@@ -24,9 +23,6 @@ from dsgd.training.task import brings_examples
 
 LONGEST_PATH = 1024
 CODE = (type, FunctionType, ModuleType)
-OUTPUTS = re.compile(
-    r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|path|folder|root|$)", re.I
-)
 
 
 @dataclass

@@ -6,10 +6,12 @@ of every file, and the content of as many files and as much of each array as the
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import math
 import os
 import random
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,7 +26,7 @@ from dsgd.data.lazy.reader import Reader
 from dsgd.errors import InputError
 from dsgd.introspection.digests import HASHED, MOST_NAMED, NUMBERS, UNREADABLE, Reading
 from dsgd.introspection.object_contents import attributes_of
-from dsgd.introspection.own_code import attributes_written
+from dsgd.introspection.own_code import attributes_written, is_installed
 from dsgd.introspection.torch_contents import Named
 from topologies.formats.files import version
 
@@ -33,6 +35,9 @@ FILES = 4096  # of one list whose content counts
 ITEMS = 1024  # of a list of anything else than files, numbers, texts and rows of these
 PIECES = 64  # of an array that is larger than the budget
 FOLDERS = ("root", "dir", "folder", "path")  # in the name of an attribute
+OUTPUTS = re.compile(
+    r"(^|_)(logs?|save|out|outputs?|results?|ckpt|checkpoints?|cache|te?mp)(_|dir|path|folder|root|$)", re.I
+)
 TEXTS = (".txt", ".csv", ".json", ".jsonl", ".yaml")
 LOGS = (".log", ".out")  # files that a data set writes
 
@@ -81,14 +86,25 @@ class DataReading(Reading):
         elif type(value).__name__ == "DataFrame":
             self.add(name, {column: cells.to_numpy() for column, cells in value.items()})
         else:
-            outer = self.folders
+            outer, known = self.folders, len(self.files)
             super()._add_object(name, value)
+            has_list = any(len(paths) > 1 for paths in self.files[known:])
+            if self.folders is not outer and not has_list and not is_installed(type(value).__module__):
+                self._add_folders(name, value)  # it makes the names of its files when it reads them
             self.folders = outer
+
+    def _add_folders(self, name: str, value: Any) -> None:
+        for attribute, folder in folders_of(dict(attributes_of(value, logs=True))).items():
+            if not (OUTPUTS.search(attribute) or Path.cwd().is_relative_to(os.path.abspath(folder))):
+                paths = sorted(filter(os.path.isfile, glob.iglob(f"{glob.escape(folder)}/**", recursive=True)))
+                if paths:
+                    self._add_files(name, paths)
 
     def _attributes(self, value: Any) -> Named:
         held = dict(attributes_of(value, logs=True))
         places = folders_of(held)
-        self.folders = [*places.values(), *self.folders]
+        if places:
+            self.folders = [*places.values(), *self.folders]
         return ((name, one) for name, one in held.items() if name not in places and "cache" not in name.lower())
 
     def _is_counted(self, kind: type, attribute: str, value: Any) -> bool:

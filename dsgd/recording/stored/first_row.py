@@ -33,9 +33,10 @@ def has_other_first_row(evidence: Evidence, run: Run) -> bool:
     is_unknown = evidence.has_unknown_data(run.task) or (own_parts(run) and not evidence.identity.parts)
     if not (parts or is_unknown) or not evidence.has_results:
         return False
-    # One run stands for all that a call has trained with the same objects.
+    # One run stands for all that a call has trained with the same objects, model and data.
     call = evidence.first_event("started").get("call", str(evidence.path))
-    verdicts, key = _verdicts(), digest_of([call, [(part.place, part.read().sha256) for part in parts]])
+    objects = [(part.place, part.read().sha256) for part in parts]
+    verdicts, key = _verdicts(), digest_of([call, objects, evidence.config.get("model"), evidence.config.get("task")])
     if key not in verdicts:
         verdicts[key] = _differs(evidence, run, parts)
     return verdicts[key]

@@ -194,8 +194,8 @@ def holds_run(folder: Path, run: Run) -> bool:
         return False
     kinds = {kind for kind in Kind if POLICY[Purpose.REUSE][kind] is KEY}
     if not any(own_digests(run)):  # then its files identify its code
-        kinds -= OF_OBJECTS - {Kind.SETTING}
-    return not any(compare(OpenRun(evidence, run, "program"), kinds - {Kind.LAYERS}))
+        kinds -= OF_OBJECTS - {Kind.SETTING, Kind.OTHER_SCHEME}
+    return not any(compare(OpenRun(evidence, run, "program"), kinds - {Kind.LAYERS})) and is_reusable(folder, run)
 
 
 def _are_alike(first: Run, second: Run) -> bool:

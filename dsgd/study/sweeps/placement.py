@@ -80,11 +80,13 @@ def place(
     if any(entry.digest not in by_digest for entry in entries.values()):
         for old in stored:
             by_settings[settings_text(old.config)].append(old)
+    taken = {name: entry.digest for entry in entries.values() for name in by_digest[entry.digest]}
     for label, entry in entries.items():
         same = by_digest[entry.digest]
         if by_settings and not same:  # another version of dsgd may have stored it
             alike = by_settings[settings_text(entry.config)]
             same = [old.name for old in alike if _has_contents(folder, old, entry, runs[label])]
+            same = [name for name in same if taken.setdefault(name, entry.digest) == entry.digest]
         if same and own[label] not in same:
             own[label] = min(same, key=len)
     folders = distinct_folders(runs, {label: folder / "runs" / name for label, name in own.items()})

@@ -70,7 +70,7 @@ def is_module_edited(name: str) -> bool:
 def origin_of_old_value(name: str) -> str | None:
     """Return a module that was edited and reloaded, if this one still has a constant's old value from it."""
     namespace = vars(sys.modules[name])
-    for module, member, alias in _imported_names(_kept_source(namespace), namespace.get("__package__") or ""):
+    for module, member, alias in imported_names(name):
         origin = vars(sys.modules[module]) if file_of(module) else {}
         if KEPT in origin and origin[KEPT][2]:
             values = origin.get(member), namespace.get(alias)
@@ -79,9 +79,14 @@ def origin_of_old_value(name: str) -> str | None:
     return None
 
 
+def imported_names(name: str) -> list[tuple[str, str, str]]:
+    """List the module, the name and the alias of each `from ... import` at the top level of an imported module."""
+    namespace = vars(sys.modules[name])
+    return _imported_names(_kept_source(namespace), namespace.get("__package__") or "")
+
+
 @lru_cache(maxsize=256)
 def _imported_names(source: bytes, package: str) -> list[tuple[str, str, str]]:
-    """List the module, the name and the alias of each `from ... import` at the top level of a source."""
     try:
         nodes = [node for node in ast.parse(source).body if isinstance(node, ast.ImportFrom)]
         modules = [resolve_name("." * node.level + (node.module or ""), package) for node in nodes]

@@ -29,7 +29,8 @@ def world_after(run, steps):
 def kept(folder, run, *steps):
     """Checkpoints of a run's worlds after so many steps, which are those at the start but for the count."""
     start = world_after(run, 0)
-    return [save(folder, replace(start, step=step), origin(run), 1.5) for step in steps]
+    known = origin(run) | {"config": Evidence(folder).config_digests(run)[0]}
+    return [save(folder, replace(start, step=step), known, 1.5) for step in steps]
 
 
 def fault_warning(folder, run):

@@ -63,7 +63,7 @@ def test_a_table_with_an_own_module_is_the_same_run(capsys):
 
 def test_every_stored_part_is_completed_to_what_is_written_today():
     today = dsgd.load("table").run.describe()
-    assert {name: completed(STORED)[name] for name in today} == today | {"algorithm": {"name": "consensus"}}
+    assert {name: completed(STORED)[name] for name in today} == today
 
 
 def test_future_parameters_and_inner_parts_are_completed_but_no_namesake(own_parts):

@@ -345,13 +345,15 @@ def test_a_worker_runs_the_code_of_the_call_s_start():
 def test_a_reloaded_constant_must_reach_the_module_that_imported_it():
     project = Project("module")
     project.write("project", "GLOBAL = 1", "from late import LATE as GLOBAL")
-    first = project.folder()
+    dsgd.train(project.run())
     project.write("late", "1", "2", loads=False)
+    with pytest.raises(dsgd.ConfigError, match=r"late\.py changed .* importlib.reload on late"):
+        dsgd.train(project.run())
     importlib.reload(sys.modules["late"])
     with pytest.raises(dsgd.ConfigError, match=r"late\.py changed .* importlib.reload on project"):
         project.folder()
     importlib.reload(project.module)
-    assert project.folder() != first
+    assert '"2"' in (project.folder() / "identity.json").read_text()
 
 
 def test_a_lazy_task_whose_files_have_changed_is_refused():

@@ -15,7 +15,7 @@ from dsgd.reports.code_labels import version_labels
 from dsgd.storage import host
 from dsgd.storage.run_folder import read_environment, to_json
 
-pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]
 TINY = {"n": 2, "batch_size": 4, "steps": 2}
 
 

@@ -11,9 +11,10 @@ from types import FunctionType
 from dsgd.errors import ConfigError
 from dsgd.introspection.calls import CALL, new_call, once_per_call
 from dsgd.introspection.digests import Reading, read
-from dsgd.introspection.own_code import file_of
+from dsgd.introspection.own_code import file_of, is_installed
 from dsgd.introspection.running_code import (
     KEPT,
+    imported_names,
     is_function_edited,
     is_module_edited,
     origin_of_old_value,
@@ -57,8 +58,8 @@ def settle_code(runs: Collection[Run], is_recorded: bool = True) -> None:
     for run in runs:
         found = [*lazy_readings(run), *(part.read_now() for part in custom_code(run))]
         readings |= {id(reading): reading for reading in found}
-        _names().update(module.name for module in own_modules((run, run.scheme)))
-        if is_recorded:
+        if is_recorded:  # to follow all imports of a large project takes seconds
+            _names().update(module.name for module in own_modules((run, run.scheme)))
             run.checks.numbers = None  # the trial of an earlier call has read other files
             for part in custom_code(run):
                 part.read()
@@ -68,6 +69,8 @@ def settle_code(runs: Collection[Run], is_recorded: bool = True) -> None:
         taken = [getattr(sys.modules.get(name), "__dict__", {}).get(attribute) for attribute in used]
         functions += [function for _, function in read(taken, logs=False, entries=False).functions]
     _names().update(str(function.__globals__.get("__name__")) for function in functions)
+    for name in filter(file_of, [*_names()]):  # the homes of imported constants
+        _names().update(module for module, _, _ in imported_names(name) if not is_installed(module))
 
     if (call := CALL.get()) and call.may_refuse:
         call.may_refuse = False

@@ -128,7 +128,7 @@ class DataReading(Reading):
             for column in items[0] if kinds == {dict} else range(len(items[0])):
                 self._add_row(f"{name}[{column}]", [item[column] for item in items])
         elif all(issubclass(kind, (*NUMBERS, np.number)) for kind in kinds):
-            self._add_pieces(name, [repr(items).encode()])
+            self._add_pieces(name, [repr(items).encode()] if self.entries or len(items) <= ITEMS else ())
         elif are_texts and (folder := self._folder_of(items)) is not None:
             self._add_files(name, [os.path.join(folder, one) for one in items])
         elif are_texts and len(items) > MOST_NAMED:
@@ -161,7 +161,7 @@ class DataReading(Reading):
 
 
 def read_data(reader: Reader, entries: bool = True) -> DataReading:
-    """Take the data sets of a split apart. Without `entries`, read no array and no file."""
+    """Take the data sets of a split apart. Without `entries`, read no array, long list of numbers, or file."""
     reading = DataReading(logs=False, entries=entries)
     for part in reader.parts:
         reading.add("", (part.dataset, part.collate))

@@ -54,7 +54,8 @@ def test_a_changed_parameter_is_seen():
 def test_a_documented_name_is_called_as_before(version, name):
     old, now = OFFERS[version]["names"][name], described(found(name))
     if "parameters" in old:
-        assert changed(old["parameters"], now.get("parameters", [])) == []
+        removed = ["key is gone"] if name.endswith(".conduct") and version < "0.6" else []  # see the changelog
+        assert changed(old["parameters"], now.get("parameters", [])) == removed
     assert set(old.get("fields", ())) <= set(now.get("fields", ()))
     methods = {
         method: changed(asked or [], now["methods"][method] or []) for method, asked in old.get("methods", {}).items()

@@ -12,8 +12,14 @@ PROGRAMS = sorted(Path(__file__).parent.glob("*/programs/*.py"))
 NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
 
 
+def case(path):
+    """CI has room for the programs of the recent releases."""
+    marks = [pytest.mark.thorough] * (path.parts[-3] < "0.5")
+    return pytest.param(path, marks=marks, id=f"{path.parts[-3]}-{path.stem}")
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: f"{path.parts[-3]}-{path.stem}")
+@pytest.mark.parametrize("program", [*map(case, PROGRAMS)])
 def test_a_program_prints_what_it_printed(program, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     runpy.run_path(str(program), run_name="__main__")

@@ -1,6 +1,6 @@
-# Two commands on a fresh machine: `make demo` and `make test`. They need python3 (3.11 to 3.14) and make.
-PYTHON ?= python3
-PYTHONS := 3.11 3.12 3.13 3.14
+# Two commands on a fresh machine: `make demo` and `make test`. They need Python 3.14 and make.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
 VENV := .venv
 BIN := $(VENV)/bin
 CONDA ?= micromamba
@@ -80,16 +80,13 @@ thorough-cluster: $(VENV)/installed-dev $(DSGD_WEED)
 thorough-chaos: $(VENV)/installed-dev $(DSGD_WEED)
 	$(BIN)/python -m pytest -m "thorough and chaos" tests/test_chaos.py
 
-# The wheel in conda environments with the oldest and the newest supported Python and torch. The newest torch comes from
+# The wheel in conda environments with the oldest and the newest supported torch. The newest torch comes from
 # PyPI, with 3 GB of CUDA, because conda-forge follows later. An environment is kept until its line below changes.
 ENVIRONMENTS ?= build/environments
-CONDA_oldest := python=$(firstword $(PYTHONS)) pytorch=2.6=cpu*
-CONDA_newest := python=$(lastword $(PYTHONS))
-PYPI_oldest := 'torch==2.6.*'
+CONDA_oldest := python=$(PYTHON_VERSION) pytorch=2.10=cpu*
+CONDA_newest := python=$(PYTHON_VERSION)
+PYPI_oldest := 'torch==2.10.*'
 PYPI_newest := --upgrade
-# Tests of code that reads bytecode and annotations, which change with Python's version.
-VERSION_TESTS := tests/models/test_identity.py tests/environments/test_annotations.py \
-	tests/training/test_rounds.py::test_a_subclass_keeps_rounds_that_are_no_field
 .PHONY: environment-oldest environment-newest
 
 environments:
@@ -107,9 +104,9 @@ environment-oldest environment-newest: environment-%:
 	@"$(ENVIRONMENT)/bin/uv" pip install --quiet --python "$(ENVIRONMENT)/bin/python" --reinstall-package dsgd \
 		"$(ENVIRONMENT)"/dist/*.whl $(PYPI_$*) pytest hypothesis
 	@"$(ENVIRONMENT)/bin/python" -I tests/environments/check.py
-	@OMP_NUM_THREADS=1 "$(ENVIRONMENT)/bin/python" -m pytest -q $(QUICK_AND_SLOW) $(VERSION_TESTS)
+	@OMP_NUM_THREADS=1 "$(ENVIRONMENT)/bin/python" -m pytest -q $(QUICK_AND_SLOW) tests/models/test_identity.py
 
-# The tests for GPUs without a card; needs g++ and a CPU build of torch.
+# The tests for GPUs without a card; needs g++.
 simulated-gpu: $(VENV)/installed-dev
 	OMP_NUM_THREADS=1 $(BIN)/python -m pytest -m "gpu and not thorough" --simulated-gpu tests/gpu
 
@@ -241,8 +238,8 @@ pictures: $(VENV)/installed
 
 # Stops make with one sentence, before pip would fail to find torch or Ray for this Python.
 FOUND = $(shell $(PYTHON) -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null)
-CHECK_PYTHON = $(if $(filter $(PYTHONS),$(FOUND)),,$(error dsgd needs Python $(firstword $(PYTHONS)) to $(lastword $(PYTHONS)), \
-	but $(PYTHON) is $(or $(FOUND),missing); name another, as in `make $(or $(MAKECMDGOALS),demo) PYTHON=python3.12`))
+CHECK_PYTHON = $(if $(filter $(PYTHON_VERSION),$(FOUND)),,$(error dsgd needs Python $(PYTHON_VERSION), \
+	but $(PYTHON) is $(or $(FOUND),missing); name another, as in `make $(or $(MAKECMDGOALS),demo) PYTHON=/path/to/python`))
 
 $(VENV)/bin/pip:
 	$(CHECK_PYTHON)

@@ -13,8 +13,10 @@ installs the lowest versions that pyproject.toml admits, with a runner of tests;
 from __future__ import annotations
 
 import platform
+import re
 import subprocess
 import sys
+from importlib.metadata import distributions
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
@@ -39,25 +41,20 @@ def locked(path: Path) -> list[str]:
 
 
 def install_torch(path: Path) -> None:
-    """The build for CPUs; where pip does not install it, which is said, the index's."""
-    cpu, cuda = (path.with_stem(f"{path.stem}-torch-{build}") for build in ("cpu", "cuda"))
-    command = [sys.executable, "-m", "pip", *locked(cpu)]
-    found = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
-    if found.returncode:
-        said = found.stderr.strip().splitlines() or ["pip said nothing"]
-        last = [line for line in said if line.startswith("ERROR:")][-1:] or said[-1:]
-        print(f"torch for CPUs was not installed, its build with CUDA is: {last[0]}", file=sys.stderr)
-        pip(*locked(cuda))
+    """Install the locked torch with CUDA, unless `make cpu-torch` has installed that version's build for CPUs."""
+    path = path.with_stem(f"{path.stem}-torch")
+    (version,) = re.findall(r"^torch==(\S+)", path.read_text("utf-8"), re.MULTILINE)
+    if f"{version}+cpu" not in [found.version for found in distributions(name="torch")]:
+        pip(*locked(path))
 
 
 def main(*kind: str) -> None:
     path = lock()
     if path is None and kind:
-        sys.exit(f"no lock of the {kind[0]} versions fits here: they are for Linux on x86_64 with CPython 3.11")
+        sys.exit(f"no lock of the {kind[0]} versions fits here: they are for Linux on x86_64 with CPython 3.14")
     if path is None:
         pip("install", "--quiet", "--constraint", "constraints.txt", "--editable", ".[dev,docs]")
         return
-    pip(*locked(path.with_stem(f"{path.stem}-pip")))  # the pip that comes with Python 3.11 takes twice as long
     pip(*locked(path.with_stem("-".join((path.stem, *kind)))))
     install_torch(path)
     pip("install", "--quiet", "--no-deps", "--no-build-isolation", "--editable", ".")

@@ -3,8 +3,8 @@
     pip install uv && python requirements/lock.py
 
 Versions are those of constraints.txt, which is given those that it lacks; to move one, change or delete its line there.
-Connected: hashes are what the index lists. Torch is apart, in two files of which one is installed: the build for CPUs,
-where pip is told of an index or a folder that has it, or the index's own build with the parts of CUDA that it asks for.
+Connected: hashes are what the index lists. Torch is apart, with the parts of CUDA that it asks for, so that its build
+for CPUs can take their place.
 
 Another file has the lowest versions that pyproject.toml admits of all but torch, for `make lowest`.
 """
@@ -21,13 +21,9 @@ ROOT = Path(__file__).parents[1]
 EXTRAS = ("dev", "docs")
 EXTRAS_AT_THEIR_LOWEST = ("fast", "topology")
 AS_TESTED = ("torch", "hatchling", "hypothesis", "pytest", "pytest-xdist")  # beside the lowest versions
-PLATFORM, PYTHON = "x86_64-manylinux_2_28", "3.11"
-LOCK = ROOT / "requirements" / "linux-x86_64-cp311.txt"
+PLATFORM, PYTHON = "x86_64-manylinux_2_28", "3.14"
+LOCK = ROOT / "requirements" / "linux-x86_64-cp314.txt"
 CUDA = re.compile(r"(torch==|nvidia-|cuda-|triton==)")
-# By version: torch-2.13.0+cpu-cp311-cp311-manylinux_2_28_x86_64.whl, as PyTorch's own index has it.
-CPU_TORCH = {"2.13.0": "sha256:6746dbcbeb526eb61330b76b41ff1b4eb848951103a892eeb080dfa2b264667b"}
-# On Apple silicon torch 2.13 lacks oneDNN, on which fused convolutions rely for their speed. 2.16 has it.
-MARKERS = {"torch": 'sys_platform != "darwin"'}
 HEAD = """\
 # Written by requirements/lock.py: {what}, Linux on x86_64, CPython {python}.
 # pip install --no-deps --only-binary :all: --require-hashes --requirement {path}
@@ -52,12 +48,6 @@ def lowest() -> list[str]:
     return compiled(EXTRAS_AT_THEIR_LOWEST, "--resolution", "lowest-direct", beside=tested)
 
 
-def cpu_build(entries: list[str]) -> str:
-    """The entry of torch's build for CPUs, of the version that is among the entries."""
-    (version,) = (found[1] for entry in entries if (found := re.match(r"torch==(\S+)", entry)))
-    return f"torch=={version}+cpu \\\n    --hash={CPU_TORCH[version]}"
-
-
 def write(path: Path, what: str, entries: list[str]) -> None:
     head = HEAD.format(what=what, python=PYTHON, path=path.relative_to(ROOT).as_posix())
     path.write_text(head + "\n".join(entries) + "\n", encoding="utf-8")
@@ -67,33 +57,24 @@ def canonical(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
-def with_marker(pin: str) -> str:
-    marker = MARKERS.get(pin.partition("==")[0])
-    return f"{pin.partition(';')[0].strip()} ; {marker}" if marker else pin
-
-
 def complete_constraints(entries: list[str]) -> None:
-    """Give constraints.txt the pins that it lacks, and their `MARKERS`."""
+    """Give constraints.txt the pins that it lacks."""
     path = ROOT / "constraints.txt"
     head, *pins = path.read_text(encoding="utf-8").splitlines()
     known = {canonical(pin.partition("==")[0]) for pin in pins}
     pins += [pin for pin in (entry.partition(" ")[0] for entry in entries) if pin.partition("==")[0] not in known]
-    path.write_text("\n".join([head, *sorted(map(with_marker, pins), key=str.casefold)]) + "\n", encoding="utf-8")
+    path.write_text("\n".join([head, *sorted(pins, key=str.casefold)]) + "\n", encoding="utf-8")
 
 
 def main() -> None:
-    entries = compiled(EXTRAS, "--constraint", "constraints.txt", beside="pip")
-    (pip,) = (entry for entry in entries if entry.startswith("pip=="))
-    entries.remove(pip)
-    write(LOCK.with_stem(f"{LOCK.stem}-pip"), "the pip that installs the other locks", [pip])
+    entries = compiled(EXTRAS, "--constraint", "constraints.txt")
     cuda, others = ([one for one in entries if bool(CUDA.match(one)) is there] for there in (True, False))
     write(LOCK, "what CI installs, but for torch", others)
-    write(LOCK.with_stem(f"{LOCK.stem}-torch-cpu"), "torch without CUDA", [cpu_build(cuda)])
-    write(LOCK.with_stem(f"{LOCK.stem}-torch-cuda"), "torch of the index, with CUDA", cuda)
+    write(LOCK.with_stem(f"{LOCK.stem}-torch"), "torch with CUDA", cuda)
     at_their_lowest = [entry for entry in lowest() if not CUDA.match(entry)]
     write(LOCK.with_stem(f"{LOCK.stem}-lowest"), "the lowest versions of all but torch", at_their_lowest)
     (torch,) = (entry for entry in cuda if entry.startswith("torch=="))
-    complete_constraints([*others, pip, torch])
+    complete_constraints([*others, torch])
 
 
 if __name__ == "__main__":

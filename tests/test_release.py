@@ -1,9 +1,9 @@
 """What a release promises: one version everywhere, a valid citation, and a lock that holds all that CI installs."""
 
 import re
-import subprocess
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -18,7 +18,9 @@ from requirements import lock as locking
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 LOCKS = sorted((ROOT / "requirements").glob("*.txt"))
-LOWEST = ROOT / "requirements" / "linux-x86_64-cp311-lowest.txt"
+LOCK = ROOT / "requirements" / "linux-x86_64-cp314.txt"
+TORCH = ROOT / "requirements" / "linux-x86_64-cp314-torch.txt"
+LOWEST = ROOT / "requirements" / "linux-x86_64-cp314-lowest.txt"
 
 
 def canonical(name):
@@ -37,9 +39,8 @@ def pins(path):
 
 
 def locked():
-    """What `make test` has where torch's build for CPUs is found."""
-    paths = [path for path in LOCKS if path != LOWEST and "-torch-cuda" not in path.stem]
-    return {name: version for path in paths for name, version in pins(path).items()}
+    """What `make test` installs, without the parts of CUDA."""
+    return pins(LOCK) | {"torch": pins(TORCH)["torch"]}
 
 
 def test_the_version_is_one_everywhere():
@@ -63,8 +64,7 @@ def test_the_lock_has_all_that_the_project_asks_for_at_the_versions_of_the_const
     there = locked()
     assert {name_of(one) for one in asked} - there.keys() == set()
     tested = pins(ROOT / "constraints.txt")
-    assert {name: version.removesuffix("+cpu") for name, version in there.items()}.items() <= tested.items()
-    assert pins(ROOT / "requirements" / "linux-x86_64-cp311-torch-cuda.txt")["torch"] == tested["torch"]
+    assert there.items() <= tested.items()
     assert not cuda() & tested.keys()
 
 
@@ -72,12 +72,10 @@ def test_the_versions_that_messages_call_tested_are_those_of_the_constraints():
     assert TESTED.items() <= pins(ROOT / "constraints.txt").items()
 
 
-@pytest.mark.parametrize("line", [r"\g<0>", r"\1\n", ""], ids=["unchanged", "without its marker", "deleted"])
-def test_make_lock_pins_torch_everywhere_but_on_macos(monkeypatch, tmp_path, line):
+@pytest.mark.parametrize("line", [r"\g<0>", ""], ids=["unchanged", "deleted"])
+def test_make_lock_completes_the_constraints(monkeypatch, tmp_path, line):
     constraints = (ROOT / "constraints.txt").read_text("utf-8")
-    torch = re.search(r"^(torch==\S+).*\n", constraints, re.M)
-    marker = Requirement(torch[0].strip()).marker
-    assert [marker.evaluate({"sys_platform": name}) for name in ("linux", "win32", "darwin")] == [True, True, False]
+    torch = re.search(r"^(torch==\S+)\n", constraints, re.M)
     (tmp_path / "constraints.txt").write_text(constraints.replace(torch[0], torch.expand(line)))
     monkeypatch.setattr(locking, "ROOT", tmp_path)
     locking.complete_constraints([torch[1]])
@@ -89,7 +87,7 @@ def test_the_lowest_versions_that_the_project_admits_are_locked_for_make_lowest(
     extras = PROJECT["optional-dependencies"]
     asked = [*PROJECT["dependencies"], *extras["fast"], *extras["topology"]]
     lower = {name_of(one): re.findall(r">=([\d.]+)", one) for one in asked}
-    assert lower.pop("torch") == ["2.6"]
+    assert lower.pop("torch") == ["2.10"]
     there = pins(LOWEST)
     assert {name: Version(there[name]) for name in lower} == {name: Version(low) for name, (low,) in lower.items()}
 
@@ -113,7 +111,7 @@ def core():
 
 
 def cuda():
-    return pins(ROOT / "requirements" / "linux-x86_64-cp311-torch-cuda.txt").keys() - {"torch"}
+    return pins(TORCH).keys() - {"torch"}
 
 
 @pytest.mark.slow
@@ -125,11 +123,11 @@ def test_all_that_the_core_needs_in_turn_is_locked():
 @pytest.mark.parametrize(
     ("platform", "machine", "python", "libc", "lock"),
     [
-        ("linux", "x86_64", (3, 11), "glibc", "linux-x86_64-cp311.txt"),
-        ("linux", "x86_64", (3, 12), "glibc", None),
-        ("linux", "x86_64", (3, 11), "", None),
-        ("linux", "aarch64", (3, 11), "glibc", None),
-        ("darwin", "arm64", (3, 11), "", None),
+        ("linux", "x86_64", (3, 14), "glibc", "linux-x86_64-cp314.txt"),
+        ("linux", "x86_64", (3, 15), "glibc", None),
+        ("linux", "x86_64", (3, 14), "", None),
+        ("linux", "aarch64", (3, 14), "glibc", None),
+        ("darwin", "arm64", (3, 14), "", None),
     ],
 )
 def test_a_lock_is_taken_where_it_fits(monkeypatch, platform, machine, python, libc, lock):
@@ -143,47 +141,30 @@ def test_a_lock_is_taken_where_it_fits(monkeypatch, platform, machine, python, l
 
 
 @pytest.mark.parametrize(
-    ("failure", "installed", "said"),
-    [
-        ("", ["torch-cpu"], ""),
-        (
-            "ERROR: first\nERROR: no such file\n[notice] new pip\n",
-            ["torch-cpu", "torch-cuda"],
-            ": ERROR: no such file\n",
-        ),
-        ("a\nlast\n", ["torch-cpu", "torch-cuda"], ": last\n"),
-        ("\n", ["torch-cpu", "torch-cuda"], ": pip said nothing\n"),
-    ],
+    ("torch", "kept"),
+    [([], False), (["2.13.0+cpu"], False), ([TESTED["torch"]], False), ([f"{TESTED['torch']}+cpu"], True)],
 )
-def test_nothing_is_installed_but_by_hashes(monkeypatch, capsys, failure, installed, said):
+def test_nothing_is_installed_but_by_hashes_and_a_torch_for_cpus_is_kept(monkeypatch, torch, kept):
     commands = []
-
-    def run(command, **_):
-        commands.append(command[3:])
-        failed = failure and "torch-cpu" in command[-1]
-        return subprocess.CompletedProcess(command, int(bool(failed)), "", failure)
-
-    monkeypatch.setattr(install, "lock", lambda: LOCKS[0].with_name("linux-x86_64-cp311.txt"))
-    monkeypatch.setattr(install.subprocess, "run", run)
+    monkeypatch.setattr(install, "lock", lambda: LOCK)
+    monkeypatch.setattr(install, "pip", lambda *words: commands.append(words))
+    monkeypatch.setattr(install, "distributions", lambda name: [SimpleNamespace(version=one) for one in torch])
     install.main()
     *by_hashes, ours, check = commands
     assert all({"--require-hashes", "--no-deps", ":all:"} < {*words} for words in by_hashes)
-    locks = [Path(words[-1]).stem.removeprefix("linux-x86_64-cp311-") for words in by_hashes]
-    assert locks == ["pip", "linux-x86_64-cp311", *installed]
+    assert [Path(words[-1]) for words in by_hashes] == ([LOCK] if kept else [LOCK, TORCH])
     assert {"--no-deps", "--no-build-isolation"} < {*ours}
-    assert check == ["check"]
-    assert capsys.readouterr().err.endswith(said)
-    assert bool(said) == (len(installed) == 2)
+    assert check == ("check",)
 
 
 def test_the_lowest_versions_come_by_hashes_too_or_not_at_all(monkeypatch):
     commands = []
     monkeypatch.setattr(install, "pip", lambda *words: commands.append(words))
     monkeypatch.setattr(install, "install_torch", lambda path: commands.append(("torch", path.name)))
-    monkeypatch.setattr(install, "lock", lambda: LOWEST.with_name("linux-x86_64-cp311.txt"))
+    monkeypatch.setattr(install, "lock", lambda: LOCK)
     install.main("lowest")
-    assert commands[1:3] == [tuple(install.locked(LOWEST)), ("torch", "linux-x86_64-cp311.txt")]
+    assert commands[:2] == [tuple(install.locked(LOWEST)), ("torch", "linux-x86_64-cp314.txt")]
     monkeypatch.setattr(install, "lock", lambda: None)
     with pytest.raises(SystemExit, match="no lock of the lowest versions fits here"):
         install.main("lowest")
-    assert len(commands) == 5
+    assert len(commands) == 4

@@ -120,10 +120,9 @@ def test_sources_of_studies_and_benchmarks_come_along_and_their_results_do_not(w
 def test_the_metadata_say_what_it_is_and_what_it_takes(metadata):
     assert (metadata["Name"], metadata["Version"]) == ("dsgd", dsgd.__version__)
     assert (metadata["License-Expression"], metadata["License-File"]) == ("Apache-2.0", "LICENSE")
-    assert set(metadata["Requires-Python"].split(",")) == {">=3.11", "<3.15"}
+    assert set(metadata["Requires-Python"].split(",")) == {">=3.14", "<3.15"}
     said = set(metadata.get_all("Classifier", []))
-    pythons = {f"Programming Language :: Python :: 3.{minor}" for minor in (11, 12, 13, 14)}
-    assert pythons | {"Typing :: Typed"} < said
+    assert {"Programming Language :: Python :: 3.14", "Typing :: Typed"} < said
     assert metadata["Description-Content-Type"] == "text/markdown"
     extras = {"cluster", "data", "dev", "fast", "metrics", "plots", "topology", "track"}
     assert extras <= set(metadata.get_all("Provides-Extra", []))
@@ -138,7 +137,6 @@ def test_every_extra_names_something(metadata):
 
 def test_the_sdist_builds_the_same_wheel(wheel, sdist, tmp_path):
     with tarfile.open(sdist) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         archive.extractall(tmp_path)
     (source,) = tmp_path.iterdir()
     beside = {"README.md", "LICENSE", "CITATION.cff", "CHANGELOG.md", "Makefile", "tests", "docs", "requirements"}

@@ -11,7 +11,7 @@ spec:
   backoffLimit: 10  # each retry gets a new cluster; KubeRay refuses retries with a clusterSelector
   shutdownAfterJobFinishes: true
   rayClusterSpec:
-    rayVersion: "2.60.0"
+    rayVersion: "2.61.0"
     authOptions: {mode: token, secretName: dsgd-ray-token}
     enableInTreeAutoscaling: true
     headGroupSpec:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-TESTED = {"torch": "2.13.0", "ray": "2.60.0"}  # as in constraints.txt, which the wheel does not include
+TESTED = {"torch": "2.16.0", "ray": "2.61.0"}  # as in constraints.txt, which the wheel does not include
 
 
 def installed(package: str) -> str | None:

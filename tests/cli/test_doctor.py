@@ -52,11 +52,7 @@ def test_without_its_package_s_metadata_dsgd_asks_for_any_torch(monkeypatch):
     assert doctor.version_warnings() == ["torch is not installed: pip install 'torch'"]
 
 
-def test_versions_with_known_faults_are_excluded(monkeypatch):
+def test_versions_with_known_faults_are_excluded():
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
-    monkeypatch.setattr(doctor.metadata, "requires", lambda package: project["dependencies"])
-    for version, warns in {"2.6.0": False, "2.7.0+cu126": True, "2.7.1": False}.items():
-        monkeypatch.setattr(doctor, "installed", {"torch": version}.get)
-        assert bool(doctor.version_warning("torch")) == warns
     (wandb,) = (Requirement(line) for line in project["optional-dependencies"]["track"] if "wandb" in line)
     assert "0.19.9" not in wandb.specifier  # it cannot log the runs of a stack side by side

@@ -23,7 +23,7 @@ DOCUMENTS = [
 
 NOT_RUN = {
     r".*download=true": "would download: tests/data/test_download.py",
-    r"pip |uv |python3 -m venv|apt-get ": "installs",
+    r"pip |uv |python3\.14 -m venv|apt-get ": "installs",
     r"pip-audit |pip-licenses ": "asks for the advisories and licences of what is installed",
     r"make |pytest": "the Makefile's targets, which continuous integration runs",
     r"docker |kubectl |PRESET=|cd docker|mkdir ": "needs Docker or Kubernetes: tests/test_docker.py",

@@ -165,8 +165,7 @@ def check_resume():
 
 def main():
     packages = ", ".join(f"{name} {version(name)}" for name in ("torch", "ray", "numpy"))
-    memfd = "with" if hasattr(os, "memfd_create") else "without"
-    print(f"Python {platform.python_version()} ({memfd} os.memfd_create), {packages}", flush=True)
+    print(f"Python {platform.python_version()}, {packages}", flush=True)
     failed = False
     for check in (check_wheel, check_readme, check_dropout, check_commands, check_ray, check_resume):
         folder, start = tempfile.mkdtemp(prefix="dsgd-"), time.monotonic()

@@ -1,7 +1,6 @@
-"""Annotations, which Python 3.14 evaluates on demand, disturb no run. `make environments` runs these tests on 3.14."""
+"""Annotations, which Python evaluates on demand, disturb no run."""
 
 import functools
-import sys
 from dataclasses import dataclass, field
 from typing import NamedTuple, get_type_hints
 
@@ -52,7 +51,7 @@ def test_reading_annotations_does_not_change_a_digest():
 @pytest.mark.slow
 def test_a_model_may_be_annotated_with_names_that_only_a_type_checker_imports():
     script = {"__name__": "__main__"}
-    exec(("from __future__ import annotations" if sys.version_info < (3, 14) else "") + MODEL, script)
+    exec(MODEL, script)
     for model in (script["Net"], script["Net"]((1, 8, 8), 10)):
         assert dsgd.train(model=model, n=2, steps=2).history[-1]["step"] == 2
 

@@ -12,7 +12,7 @@ from packaging.specifiers import SpecifierSet
 
 ROOT = Path(__file__).parents[2]
 SUPPORTED = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
-RANGE = f"{SUPPORTED[0]} to {SUPPORTED[-1]}"
+VERSION = (ROOT / ".python-version").read_text("utf-8").strip()
 KINDS = ["real-packages", "lowest", "environments", "deployment"]
 KINDS += [f"thorough-{kind}" for kind in ("ordinary", "examples", "reference", "gpu", "wheel", "cluster", "chaos")]
 
@@ -20,7 +20,7 @@ KINDS += [f"thorough-{kind}" for kind in ("ordinary", "examples", "reference", "
 @pytest.fixture
 def make(tmp_path):
     """Run make in an empty project, where the program `./fake` is the given shell script."""
-    for name in ("Makefile", "pyproject.toml", "constraints.txt"):
+    for name in ("Makefile", "pyproject.toml", "constraints.txt", ".python-version"):
         shutil.copy(ROOT / name, tmp_path)
 
     def run(*arguments, fake=""):
@@ -33,12 +33,12 @@ def make(tmp_path):
 
 
 @pytest.mark.parametrize("target", ["demo", "test", "cpu-torch", "lowest"])
-@pytest.mark.parametrize("version", ["3.10", "3.15", ""])
+@pytest.mark.parametrize("version", ["3.13", "3.15", ""])
 def test_an_unsupported_python_gets_one_sentence(make, target, version):
     ended = make(target, "PYTHON=./fake", fake=f"echo {version}")
     (line,) = (ended.stdout + ended.stderr).splitlines()
     assert ended.returncode == 2
-    assert f"dsgd needs Python {RANGE}, but ./fake is {version or 'missing'};" in line
+    assert f"dsgd needs Python {VERSION}, but ./fake is {version or 'missing'};" in line
 
 
 @pytest.mark.parametrize("version", SUPPORTED)
@@ -51,7 +51,7 @@ def test_the_demo_shows_its_installation_on_a_supported_python(make, version):
     "document", ["README.md", "docs/start/tutorial.md", "docs/start/install.md", "docker/README.md"]
 )
 def test_the_documents_name_the_supported_pythons(document):
-    assert RANGE in (ROOT / document).read_text("utf-8")
+    assert f"Python {VERSION}" in (ROOT / document).read_text("utf-8")
 
 
 @pytest.mark.parametrize("failing", [[], ["real-packages", "thorough-gpu"]])
@@ -65,4 +65,4 @@ def test_thorough_runs_every_kind_and_lists_the_failed_ones(make, failing):
 
 def test_pip_admits_only_the_supported_pythons():
     admitted = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["requires-python"])
-    assert [*admitted.filter(f"3.{minor}" for minor in range(30))] == SUPPORTED
+    assert [*admitted.filter(f"3.{minor}" for minor in range(30))] == SUPPORTED == [VERSION]

@@ -58,13 +58,13 @@ class Engine:
         return done.stdout.strip()
 
     def load(self, archive, tag):
-        """Load the image of docker/image-check, with the `sitecustomize` in the place of Debian's."""
+        """Load the image of docker/image-check, and add the `sitecustomize`."""
         self.docker("load", "--input", archive)
         container = self.docker("create", "--pull=never", "localhost/dsgd:check")
         file = self._folder / "sitecustomize.py"
         file.write_text(SITECUSTOMIZE)
         file.chmod(0o644)
-        self.docker("cp", file, f"{container}:/etc/python3.11/sitecustomize.py")
+        self.docker("cp", file, f"{container}:/usr/local/lib/python3.14/sitecustomize.py")
         self.docker("commit", container, tag)
         self.docker("rm", container)
 

@@ -48,8 +48,6 @@ def version_warning(package: str) -> str | None:
     version, wanted = installed(package), asked().get(package, package)
     if version is None:
         return f"{package} is not installed: pip install '{wanted}'"
-    if release_numbers(version) in map(release_numbers, re.findall(r"!=([\d.]+)", wanted)):
-        return f"{package} {version} has a fault that affects dsgd: pip install '{wanted}'"
     lowest = re.search(r">=([\d.]+)", wanted)
     if lowest is None or release_numbers(version) >= release_numbers(lowest[1]):
         return None

@@ -2,8 +2,8 @@
 
 It shows launches, bytes, waits of the host, mixed devices, peak memory, misaligned parameters and wrong use of CUDA
 graphs. It rounds to TF32 wherever torch's flags allow it, and an index out of range is a fatal device-side assertion.
-It does not show times, cuDNN's workspaces, races between streams, the delay of errors or NCCL. It needs g++ and a CPU
-build of torch, and changes the process for good.
+It does not show times, cuDNN's workspaces, races between streams, the delay of errors or NCCL. It needs g++, and
+changes the process for good.
 
     install()
     with Gpu() as gpu:

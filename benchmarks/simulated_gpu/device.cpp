@@ -1,4 +1,4 @@
-// Makes a CPU build of torch accept tensors that are labelled cuda:K. Their memory stays the host's.
+// Makes torch accept tensors that are labelled cuda:K. Their memory stays the host's.
 #include <ATen/CPUGeneratorImpl.h>
 #include <ATen/detail/CUDAHooksInterface.h>
 #include <c10/core/TensorImpl.h>
@@ -32,6 +32,7 @@ namespace at {
 struct CUDAHooks final : CUDAHooksInterface {
   void init() const override {}
   bool hasCUDA() const override { return true; }
+  long versionRuntimeCuDNN() const override { return 0; }
   bool isBuilt() const override { return true; }
   bool hasPrimaryContext(DeviceIndex) const override { return true; }
   DeviceIndex deviceCount() const override { return most; }

@@ -140,7 +140,7 @@ class Gpu(TorchDispatchMode):
         """Call a kernel. If it refuses its numbers, such as an index out of range, the GPU is lost."""
         try:
             return kernel(*args, **kwargs)
-        except (IndexError, RuntimeError):
+        except IndexError, RuntimeError:
             # An error of shapes or types is raised here again. A card's host finds it before the launch.
             kernel(*replaced(args, Tensor, _harmless), **replaced(kwargs, Tensor, _harmless))
         self.error = "CUDA error: device-side assert triggered"

@@ -22,8 +22,6 @@ CONTAINERS = (list, tuple, dict)
 @cache
 def library() -> ctypes.PyDLL:
     """Load the library; compile it into `build/` first if that has none for this torch."""
-    if torch.version.cuda:
-        raise RuntimeError(f"torch: got a build for CUDA {torch.version.cuda}; expected a CPU build to simulate a GPU")
     home = Path(torch.__file__).parent
     digest = hashlib.sha256(SOURCE.read_bytes() + torch.__version__.encode()).hexdigest()[:12]
     built = Path("build", f"simulated-gpu-{digest}.so").absolute()

@@ -47,7 +47,7 @@ def is_misaligned(tensor: Tensor) -> bool:
     """True if the numbers begin within an allocation, at no multiple of 16 bytes."""
     if tensor.layout != torch.strided or not tensor.numel():
         return False
-    return tensor.storage_offset() * tensor.element_size() % ALIGNMENT != 0
+    return int(tensor.storage_offset()) * tensor.element_size() % ALIGNMENT != 0
 
 
 @cache

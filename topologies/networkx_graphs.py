@@ -6,8 +6,10 @@ of nodes.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from math import ceil, log
+from collections.abc import Callable, Iterator
+from itertools import combinations
+from math import ceil, floor, log
+from random import Random
 from typing import Any
 
 import networkx as nx
@@ -16,7 +18,7 @@ from topologies.arguments import bad_value, whole_number
 from topologies.random_graphs import check_ring_lattice, connected, edge_probability, probability
 from topologies.sizes import check_edges, check_size
 
-MAX_PLANTED = 2048  # nodes: networkx visits all pairs of nodes and of groups, however few edges it draws
+MAX_PLANTED = 2048  # nodes: all pairs of groups, and of nodes in a group, are visited, however few edges there are
 
 
 def barabasi_albert(n: int, *, m: int = 2, seed: int = 0) -> nx.Graph[int]:
@@ -60,7 +62,35 @@ def planted_partition(
     p_in, p_out = edge_probability("p_in", p_in), edge_probability("p_out", p_out)
     edges = n * (p_in * (size - 1) + p_out * (n - size)) / 2
     arguments = (groups, size, p_in, p_out)
-    return _generate(nx.planted_partition_graph, arguments, n, edges, seed, advice="raise p_in or p_out")
+    return _generate(planted_partition_graph, arguments, n, edges, seed, advice="raise p_in or p_out")
+
+
+def planted_partition_graph(groups: int, size: int, p_in: float, p_out: float, seed: int) -> nx.Graph[int]:
+    """Draw the graph that a seed gives in networkx 3.2 to 3.6. In 3.7 it gives another, and runs store only the seed.
+
+    That fixes the order of the draws: a group's nodes come in the order of their set, and one draw is unused.
+    """
+    random = Random(seed)
+    members = [list(set(range(start, start + size))) for start in range(0, groups * size, size)]
+    graph: nx.Graph[int] = nx.Graph()
+    for index, group in enumerate(members):
+        graph.add_edges_from(pair for pair in combinations(group, 2) if random.random() < p_in)
+        if 0 < p_in < 1:
+            random.random()
+        for other in members[index + 1 :]:
+            places = _successes(size * size, p_out, random)
+            graph.add_edges_from((group[place // size], other[place % size]) for place in places)
+    return graph
+
+
+def _successes(trials: int, p: float, random: Random) -> Iterator[int]:
+    """Yield the numbers of the trials that succeed, by drawing the geometric gaps between them."""
+    if p in (0, 1):
+        yield from range(trials if p else 0)
+        return
+    place = -1
+    while (place := place + 1 + floor(log(random.random()) / log(1 - p))) < trials:
+        yield place
 
 
 def random_labeled_tree(n: int, *, seed: int = 0) -> nx.Graph[int]:

@@ -7,14 +7,14 @@ import networkx as nx
 import pytest
 
 from topologies import KnobError, build_graph
-from topologies.networkx_graphs import NETWORKX_GRAPHS
+from topologies.networkx_graphs import NETWORKX_GRAPHS, planted_partition_graph
 
 CALLS = {
     "barabasi_albert": ({"m": 3}, nx.barabasi_albert_graph(12, 3, seed=5)),
     "powerlaw_cluster": ({"m": 3, "p": 0.9}, nx.powerlaw_cluster_graph(12, 3, 0.9, seed=5)),
     "newman_watts_strogatz": ({"k": 2, "p": 0.7}, nx.newman_watts_strogatz_graph(12, 2, 0.7, seed=5)),
     "gnm_random": ({"m": 25}, nx.gnm_random_graph(12, 25, seed=5)),
-    "planted_partition": ({"groups": 3, "p_in": 0.9, "p_out": 0.2}, nx.planted_partition_graph(3, 4, 0.9, 0.2, seed=5)),
+    "planted_partition": ({"groups": 3, "p_in": 0, "p_out": 1}, nx.planted_partition_graph(3, 4, 0, 1, seed=5)),
     "random_labeled_tree": ({}, nx.random_labeled_tree(12, seed=5)),
     "full_rary_tree": ({"r": 4}, nx.full_rary_tree(4, 12)),
     "ring_of_cliques": ({"groups": 3}, nx.ring_of_cliques(3, 4)),
@@ -35,6 +35,13 @@ def test_this_networkx_draws_the_graphs_of_stored_runs():
     """A run stores only name and seed. The checksum is that of networkx 3.2 to 3.6."""
     edges = [[*build_graph(name, 32).edges] for name in CALLS]
     assert zlib.crc32(json.dumps(edges).encode()) == 1014565596
+
+
+def test_a_seed_gives_the_planted_partition_of_stored_runs():
+    """The checksum is that of networkx 3.6. The set of the sixth group's nodes, 30 to 35, is not ascending."""
+    graphs = [planted_partition_graph(7, 6, p_in, p_out, seed=1) for p_in in (0, 0.5, 1) for p_out in (0, 0.2, 1)]
+    edges = [sorted(map(sorted, graph.edges)) for graph in graphs]
+    assert zlib.crc32(json.dumps(edges).encode()) == 1497690901
 
 
 def test_a_disconnected_graph_is_drawn_again():

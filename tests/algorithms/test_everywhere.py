@@ -1,6 +1,6 @@
 """Algorithms with memories give the same results in batches, between workers, and after an interruption."""
 
-import os
+import sys
 from dataclasses import replace
 
 import pytest
@@ -17,7 +17,7 @@ from tests.helpers.post import Office, everywhere
 from tests.resume.test_begun_again import assert_goes_on
 from topologies import Periodic, PostLocal, Static, Topology
 
-ON_LINUX = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
+ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="workers share memory by memfd")
 CPU = torch.device("cpu")
 NAMES = [name for name in ALL_ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
 GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete", "compressed_diloco": "complete"}

@@ -1,6 +1,6 @@
 """Replicas held in several places: the same numbers as in one, whatever crosses between them."""
 
-import os
+import sys
 from dataclasses import dataclass
 from functools import partial
 
@@ -26,7 +26,7 @@ from tests.helpers.rows import near
 from topologies import Dense, Identity, Mean, Permutation, RandomMatching, Sparse, Static, Topology
 
 CPU = torch.device("cpu")
-ON_LINUX = pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
+ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="workers share memory by memfd")
 BLOCKS = {"two": ((0, 3), (1, 2, 4)), "three": ((0,), (2, 3), (1, 4)), "five": ((0,), (1,), (2,), (3,), (4,))}
 
 

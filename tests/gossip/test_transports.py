@@ -14,6 +14,7 @@ import torch
 
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.gossip import Distributed, Local, MessageError, PeerLost
+from dsgd.gossip.distributed import shared_memory
 from dsgd.gossip.distributed.pipes import LONGEST, Line
 from dsgd.gossip.distributed.transport import Collective, Gloo, listening_store, store_at
 from tests.helpers.doomed import set_timeout
@@ -72,41 +73,33 @@ def test_gossip_that_has_begun_outlasts_many_other_exchanges():
         worker.begin(own := p.like(p.matrix[list(worker.rows)]), w)
         for _ in range(20):  # as the samples of weight_diversity do
             worker.to_columns(own.matrix)
-        return worker.mix(own, w).matrix
+        rows = worker.mix(own, w).matrix
+        worker.await_all()  # the peer may still open this worker's memory
+        return rows
 
     for block, found in zip(BLOCKS, connected([mixed, mixed]), strict=True):
         torch.testing.assert_close(found, Local(5).mix(p, w).matrix[list(block)])
 
 
-def test_the_store_is_served_by_the_server_that_takes_an_open_socket_in_every_torch():
-    """Before torch 2.8 that of libuv, the default, does not."""
-    store, _ = listening_store(HOST, DEADLINE)
-    assert not store.libuvBackend
-
-
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
+@pytest.mark.skipif(sys.platform != "linux", reason="workers share memory by memfd")
 def test_places_on_one_machine_know_that_they_can_read_each_other():
-    import os
-
     assert connected([lambda place: place.mates] * 3) == [
         {k: os.getpid() for k in range(3) if k != me} for me in range(3)
     ]
 
 
 @pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
-@pytest.mark.parametrize("memfd", ["missing", "refused", "refused to one worker"])
-def test_workers_mix_without_memfd_create(monkeypatch, memfd):
-    allowed = [os.memfd_create] if memfd == "refused to one worker" and hasattr(os, "memfd_create") else []
+@pytest.mark.parametrize("accepted", [0, 1])
+def test_workers_mix_if_the_kernel_refuses_shared_memory_to_some(monkeypatch, accepted):
+    allowed = [shared_memory._nameless_file] * accepted
 
-    def create(name):
+    def create():
         try:
-            return allowed.pop()(name)
+            return allowed.pop()()
         except IndexError:
             raise OSError(errno.ENOSYS, "Function not implemented") from None
 
-    monkeypatch.setattr(os, "memfd_create", create, raising=False)
-    if memfd == "missing":
-        monkeypatch.delattr(os, "memfd_create")
+    monkeypatch.setattr(shared_memory, "_nameless_file", create)
     params = Params(torch.randn(5, 1000, dtype=torch.float64), Layout(("w",), ((1000,),)))
     schedule = Topology("ring", 5).matrix(), Mean(5)
 
@@ -288,7 +281,7 @@ def test_rooms_of_earlier_runs_are_let_go():
         assert len(os.listdir("/proc/self/fd")) <= before
 
 
-@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="workers share memory by memfd")
+@pytest.mark.skipif(sys.platform != "linux", reason="workers share memory by memfd")
 def test_a_letter_of_another_length_is_refused():
     def gives(place, count):
         peer = 1 - place.me

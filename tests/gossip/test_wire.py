@@ -1,6 +1,6 @@
 """Between workers compressed messages travel packed, and nothing travels over lost links or for absent replicas."""
 
-import os
+import sys
 from copy import copy
 
 import numpy as np
@@ -20,7 +20,7 @@ from tests.helpers.post import Office, everywhere
 from topologies import Mean, Topology
 
 CPU, BLOCKS, D = torch.device("cpu"), ((0,), (2, 3), (1, 4)), 600
-SHARED = [False, pytest.param(True, marks=pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="needs memfd"))]
+SHARED = [False, pytest.param(True, marks=pytest.mark.skipif(sys.platform != "linux", reason="needs memfd"))]
 RING = Topology("ring", 5).matrix()
 X = torch.randn(5, D, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
 

@@ -1,16 +1,18 @@
 """Shared memory between workers on one machine, so that parameters need not go through the network.
 
 The memory has no name. A peer opens it through the process that holds it (/proc/PID/fd), and it disappears with that
-process. The workers find out at the start who can read whose memory. It needs Linux and `os.memfd_create`, which
-conda's builds of Python may lack. A worker without it sends its parameters through the network.
+process. The workers find out at the start who can read whose memory. It needs Linux's `memfd_create`. A worker
+without it sends its parameters through the network.
 """
 
 from __future__ import annotations
 
+import ctypes
 import json
 import mmap
 import os
 import secrets
+import sys
 import weakref
 from contextlib import suppress
 from itertools import count
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from torch._C._distributed_c10d import Store
 
 KEPT = 4  # memory blocks of a peer that stay mapped: two alternating ones for rows that are mixed, and two for means
+MFD_CLOEXEC = 1
 _NUMBERS = count(1)
 
 
@@ -29,7 +32,7 @@ class Room:
     """`size` bytes of shared memory, `raw`; peers find it by this process's id, `file` and `number`."""
 
     def __init__(self, size: int) -> None:
-        self.file, self.number = os.memfd_create("dsgd"), next(_NUMBERS)
+        self.file, self.number = _nameless_file(), next(_NUMBERS)
         # The mapped memory stays until nobody uses it. At exit, peers may still read it.
         weakref.finalize(self, os.close, self.file).atexit = False
         os.ftruncate(self.file, size)
@@ -68,7 +71,7 @@ def mates(store: Store, me: int, size: int) -> dict[int, int]:
     """Return the workers on this machine that can share memory with this one, with their process ids."""
     token = secrets.token_bytes(16)
     probe = None
-    if hasattr(os, "memfd_create"):
+    if sys.platform == "linux":
         with suppress(OSError):  # an old kernel or a sandbox refuses the call
             probe = Room(len(token))
     if probe:
@@ -81,6 +84,14 @@ def mates(store: Store, me: int, size: int) -> dict[int, int]:
     ]
     store.set(f"reads {me}", json.dumps(readable))
     return {k: others[k]["pid"] for k in others if me in json.loads(store.get(f"reads {k}")) and k in readable}
+
+
+def _nameless_file() -> int:
+    """Call `memfd_create` of the C library, because conda's builds of Python lack that of `os`."""
+    file = ctypes.CDLL(None, use_errno=True).memfd_create(b"dsgd", MFD_CLOEXEC)
+    if file < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return file
 
 
 def _reads(other: dict[str, Any]) -> bool:

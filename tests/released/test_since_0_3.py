@@ -82,9 +82,6 @@ def test_a_model_function_that_names_a_class_of_dsgd_resumes(folders, own_runs):
 @pytest.mark.slow
 def test_a_lazy_data_set_that_names_a_class_of_dsgd_resumes(folders, own_runs):
     run = folders / "interrupted_lazy_data"
-    python = read_json(run / "env.json")["python"]
-    if python.split(".")[:2] != platform.python_version().split(".")[:2]:
-        pytest.skip(f"the digest of the data set covers bytecode of Python {python}")
     dsgd.train(own_runs.lazy_data(), out=run, resume=True)
     check_resumed(run)
 

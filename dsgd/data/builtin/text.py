@@ -24,7 +24,7 @@ import numpy.typing as npt
 from dsgd.data.builtin.text_files import FileWindows, read_windows
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import Order
+from dsgd.data.representatives import Order, source_of
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 
@@ -74,7 +74,7 @@ def _bible() -> str:
     try:
         command = ["bible", "-f", "gen1:1-rev22:21"]
         verses = subprocess.run(command, capture_output=True, check=True, text=True, timeout=60).stdout.splitlines()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         verses = []
     if len(verses) != VERSES:
         raise FileNotFoundError(
@@ -155,6 +155,13 @@ class Text:
 def reads_file(source: object) -> bool:
     """Return True for the task text with a `file`."""
     return isinstance(source, Text) and source.file is not None
+
+
+def is_of_python(source: object) -> bool:
+    """Return True for data that are made of a text that comes with Python, and changes with its version."""
+    while (inner := source_of(source)) is not None:
+        source = inner
+    return isinstance(source, Text) and source.file is None and source.domain not in WHERE_INSTALLED
 
 
 def _prepare_file(text: Text) -> None:

@@ -5,6 +5,8 @@ Evidence that a folder lacks is empty: it is unknown, and differs from nothing.
 
 from __future__ import annotations
 
+import platform
+import sys
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,6 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from dsgd.data.builtin.text import is_of_python
 from dsgd.ensemble.ledger import Ledger, ledger_from
 from dsgd.errors import InputError
 from dsgd.introspection.digests import SCHEME
@@ -29,7 +32,7 @@ from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.storage.traffic_file import kept_ledger
 from dsgd.training.clock.stopwatch import Timeline
 from dsgd.training.provenance.corrections import CLASS_NAMES, FAULTS, data_corrections, unrecorded_corrections
-from dsgd.training.provenance.fingerprint import digest_of, lazy_readers
+from dsgd.training.provenance.fingerprint import data_sources, digest_of, lazy_readers
 from dsgd.training.provenance.own_modules import Module
 from dsgd.training.run import Run
 from dsgd.training.settings.named_network import network_decides
@@ -133,6 +136,17 @@ class Evidence:
         """Return True if the folder's digests of equal code and lazy data may differ from today's."""
         return self.identity.scheme != SCHEME
 
+    @property
+    def has_other_bytecode(self) -> bool:
+        """Return True if the folder was created under another minor version of Python."""
+        recorded = self.version_of("python")
+        return bool(recorded) and recorded.split(".")[:2] != platform.python_version().split(".")[:2]
+
+    @property
+    def has_standard_modules(self) -> bool:
+        """Return True if the folder counts a file of Python's library as the user's, as dsgd 0.7 did for a partial."""
+        return any(Path(name).stem in sys.stdlib_module_names for name in self.identity.parts.get(SOURCES, {}))
+
     def has_unknown_data(self, task: Task) -> bool:
         """Return True if the folder's hash of these data is of another scheme, as it is for lazy ones."""
         return self.has_other_scheme and any(lazy_readers(task))
@@ -159,7 +173,10 @@ class Evidence:
         return {name: pair for name, pair in pairs.items() if not networks.is_unrecorded(name, pair, written)}
 
     def doubt_of_data(self, run: Run) -> str:
-        """Return why a run's table or loader can give other examples although it is unchanged; else empty."""
+        """Return why a run's data can give other examples although they are unchanged; else empty."""
+        python = self.version_of("python")
+        if python not in ("", platform.python_version()) and any(map(is_of_python, data_sources(run))):
+            return f"the built-in text comes with Python, which was {python}; train the run in a new folder"
         return from_0_2.doubt_of_data(self.release, run)
 
     def doubt_of_classes(self, run: Run) -> str:

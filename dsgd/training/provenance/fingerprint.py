@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import sys
 from collections.abc import Iterator
 from dataclasses import fields, is_dataclass, replace
 from functools import cache
@@ -23,7 +24,7 @@ from dsgd.data.representatives import source_of
 from dsgd.introspection.calls import once_per_call
 from dsgd.introspection.digests import Reading
 from dsgd.introspection.object_contents import ADDRESS
-from dsgd.introspection.own_code import file_of
+from dsgd.introspection.own_code import file_of, is_installed
 from dsgd.introspection.running_code import source_of_module
 from dsgd.storage.files import canonical
 from dsgd.storage.manifest import file_digest
@@ -144,7 +145,7 @@ def _read_lazy(reader: Reader) -> Reading:
 
 
 def _modules(value: Any) -> Iterator[str]:
-    """Yield the modules, other than dsgd's, of all parts in a run and of the functions in a topology."""
+    """Yield the modules, other than dsgd's and Python's, of all parts in a run and of the functions in a topology."""
     if value is None or type(value) in (bool, int, float, str):  # most are, and a sweep asks several times per run
         return
     if isinstance(value, tuple):
@@ -152,7 +153,7 @@ def _modules(value: Any) -> Iterator[str]:
             yield from _modules(item)
     elif callable(value) and not is_dataclass(value):
         home = getattr(value, "__module__", None)  # a method of C has none
-        if home and home.partition(".")[0] not in (*OURS, "torch"):
+        if home and home.partition(".")[0] not in (*OURS, "torch") and not _is_standard(home):
             yield home
     elif is_dataclass(value):
         named = (
@@ -163,6 +164,11 @@ def _modules(value: Any) -> Iterator[str]:
                 yield defined.__module__
         for f in fields(value):
             yield from _modules(getattr(value, f.name))
+
+
+def _is_standard(module: str) -> bool:
+    """Return True for a module of Python's own library, such as that of `partial`."""
+    return module.partition(".")[0] in sys.stdlib_module_names and is_installed(module)
 
 
 def data_sources(run: Run) -> list[Any]:

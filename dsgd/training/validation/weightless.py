@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms.algorithm import initial_memory
 from dsgd.ensemble.kernels.draws import drawing
@@ -30,7 +30,7 @@ def weightless(run: Run) -> nn.Module:
     data = run.task.data.load()
     with about("model"), filtered_warnings("ignore"):  # weights read from a file are discarded
         try:
-            with torch.device("meta"):
+            with torch.device("meta"), _without_draws():
                 return module_for(sharing(run.model), data)
         except Exception as error:
             if isinstance(error, RuntimeError) and "overflow" in str(error):  # more bytes than torch can count
@@ -40,6 +40,21 @@ def weightless(run: Run) -> nn.Module:
         # Some functions need real tensors: those that read the weights they have drawn, and `from_pretrained`.
         with drawing(0, torch.device("cpu")):
             return module_for(sharing(run.model), data)
+
+
+def _without_draws() -> Any:
+    """Return a mode that skips the initialisation of meta tensors, for which torch would import sympy."""
+    from torch.nn import init
+    from torch.overrides import TorchFunctionMode
+
+    class WithoutDraws(TorchFunctionMode):
+        def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+            kwargs = kwargs or {}
+            if func in (init.kaiming_uniform_, init.uniform_, init.normal_) and kwargs["tensor"].is_meta:
+                return kwargs["tensor"]
+            return func(*args, **kwargs)
+
+    return WithoutDraws()
 
 
 def layout_of(run: Run) -> Layout:

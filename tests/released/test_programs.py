@@ -13,8 +13,8 @@ NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
 
 
 def case(path):
-    """CI has room for the programs of the recent releases."""
-    marks = [pytest.mark.thorough] * (path.parts[-3] < "0.5")
+    """CI has room for the programs of the latest release."""
+    marks = [pytest.mark.thorough] * (path.parts[-3] < "0.7")
     return pytest.param(path, marks=marks, id=f"{path.parts[-3]}-{path.stem}")
 
 

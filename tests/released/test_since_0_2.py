@@ -50,6 +50,7 @@ def test_a_program_that_registers_prints_what_it_printed(program, tmp_path, monk
 
 
 @pytest.mark.cluster
+@pytest.mark.thorough
 @pytest.mark.parametrize("program", sorted(HERE.glob("*/torchrun/*.py")), ids=named)
 def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
     if why := why_not():  # torchrun's store listens on all addresses, so it gets a network of its own

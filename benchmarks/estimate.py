@@ -109,10 +109,11 @@ def measure(name: str) -> dict[str, Any]:
     import dsgd
     from dsgd.training.memory import footprint_of
 
-    settings = ROWS[name] | {"task": task_of(ROWS[name]["task"]), "steps": STEPS}
+    settings: dict[str, Any] = ROWS[name] | {"task": task_of(ROWS[name]["task"]), "steps": STEPS}
     before = _tiny_run(settings)
-    model = settings["model"]
-    run = dsgd.Run(**settings | ({"model": MODULES[model]()} if str(model) in MODULES else {}))
+    if str(settings["model"]) in MODULES:
+        settings["model"] = MODULES[settings["model"]]()
+    run = dsgd.Run(**settings)
     dsgd.train(run, device="cpu")
     real = _resident("VmHWM") - before
     found = footprint_of(run)

@@ -63,7 +63,7 @@ def sparse_loop(simulation: Simulation) -> Step:
 
 def centralised(simulation: Simulation) -> Step:
     """One SGD step of one channels-last model on the joint mini-batch: the limit for a step of all replicas."""
-    module = fresh_module(simulation).to(memory_format=torch.channels_last)  # type: ignore[call-overload]  # untyped
+    module = fresh_module(simulation).to(memory_format=torch.channels_last)
     optimizer = torch.optim.SGD(module.parameters(), lr=LR)
     at = 0
 

@@ -114,10 +114,10 @@ def _by_hand(simulation: Simulation) -> float:
             after = [deepcopy(dict(module.named_buffers())) for module in modules]
             for j, module in enumerate(modules):
                 for name, leaf in module.named_parameters():
-                    leaf.copy_(sum(w[j, k] * before[k][name] for k in w[j].nonzero()[:, 0]) - 0.1 * leaf.grad)  # type: ignore[operator]
+                    leaf.copy_(sum(w[j, k] * before[k][name] for k in w[j].nonzero()[:, 0]) - 0.1 * leaf.grad)  # type: ignore[arg-type,operator]
                 for name, buffer in module.named_buffers():
                     if buffer.is_floating_point():
-                        buffer.copy_(sum(w[j, k] * after[k][name] for k in w[j].nonzero()[:, 0]))
+                        buffer.copy_(sum(w[j, k] * after[k][name] for k in w[j].nonzero()[:, 0]))  # type: ignore[arg-type]
     return accuracy_of_mean(modules, simulation)
 
 

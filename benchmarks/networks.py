@@ -93,7 +93,7 @@ def loop(simulation: Simulation, optimizer: str, order: torch.memory_format) -> 
     """Return n steps as people write them, with modules and images in this order of memory."""
     modules = [deepcopy(simulation.network.module).train() for _ in range(simulation.run.n)]
     for module in modules:
-        module.to(memory_format=order)  # type: ignore[call-overload]  # torch's stubs lack this form
+        module.to(memory_format=order)
     optimizers = [OPTIMIZERS[optimizer](module.parameters(), lr=LR) for module in modules]
     batch = simulation.feed.batch(0)
 

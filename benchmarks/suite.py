@@ -110,7 +110,7 @@ def _faster(row: Mapping[str, Any], others: Sequence[str]) -> list[str]:
 
 def write(folder: Path, found: Sequence[Row], device: str) -> None:
     """`speed.json`, `speed.md` and `speed.svg` with the facts of the machine."""
-    facts = environment(device) | {"processor": cpu_name()}
+    facts: dict[str, Any] = environment(device) | {"processor": cpu_name()}
     folder.mkdir(parents=True, exist_ok=True)
     write_atomically(folder / "speed.json", to_json({"machine": facts, "rows": found}, indent=1) + "\n")
     hardware = f"{facts['processor']}, {facts['cpus']} cores, device {facts['device']}"

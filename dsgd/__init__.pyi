@@ -3,7 +3,7 @@
 # fmt: off
 
 from collections.abc import Iterator
-from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, Literal, Protocol, Unpack, overload
 import numpy.typing as npt
 from dsgd.training.settings.run_arguments import AnySettings
 from collections.abc import Callable
@@ -101,14 +101,12 @@ from topologies import Topology
 from torch import nn
 import networkx as nx
 
-_Value = TypeVar("_Value", covariant=True)
-
 # Unlike `list`, it admits a list of a narrower type. Unlike `Sequence`, it admits no tuple, which is not swept.
-class _List(Protocol[_Value]):
-    def __iter__(self) -> Iterator[_Value]: ...
+class _List[Value](Protocol):
+    def __iter__(self) -> Iterator[Value]: ...
     def reverse(self) -> None: ...
 
-_Swept: TypeAlias = _Value | _List[_Value] | npt.NDArray[Any]
+type _Swept[Value] = Value | _List[Value] | npt.NDArray[Any]
 
 # An observer needs only one of its methods.
 class _Has_stepped(Protocol):
@@ -126,7 +124,7 @@ class _Has_event(Protocol):
 class _Has_stop_training(Protocol):
     def stop_training(self, *arguments: Any, **details: Any) -> object: ...
 
-_Observer: TypeAlias = _Has_stepped | _Has_measured | _Has_snapshotted | _Has_event | _Has_stop_training
+type _Observer = _Has_stepped | _Has_measured | _Has_snapshotted | _Has_event | _Has_stop_training
 
 class _AnyKeywords(AnySettings, total=False):
     accepts_divergence: Any

@@ -6,12 +6,11 @@ types and defaults, in one frozen dataclass beside its protocol.
 
 from dataclasses import fields
 from functools import cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-T = TypeVar("T", bound="DataclassInstance")
 
 _ABSENT = object()
 
@@ -19,7 +18,7 @@ _ABSENT = object()
 FIRST_VALUE = "dsgd_first_value"
 
 
-def declared(traits: type[T], part: object) -> T:
+def declared[T: "DataclassInstance"](traits: type[T], part: object) -> T:
     """Return `traits` filled with those of the part's attributes that exist.
 
     Args:

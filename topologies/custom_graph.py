@@ -110,7 +110,7 @@ def read_annotations(annotations: str, n: int) -> tuple[tuple[str, ...], list[li
         ends = {row[0] for row in table[1:]} | {row[1] for row in table[1:]}
         if len(names) == n and ends <= {*names} and len({*map(len, table)}) <= 1:
             return names, table
-    except (ValueError, TypeError, AttributeError, IndexError, RecursionError):
+    except ValueError, TypeError, AttributeError, IndexError, RecursionError:
         pass
     raise bad_value("annotations", annotations, f"the names of {n} nodes and their edges' attributes, as dsgd wrote")
 

@@ -136,7 +136,7 @@ def _pseudo_inverse(W: csr_array) -> Callable[[np.ndarray], np.ndarray]:
 
     Solve with node 0 fixed at 0, since that matrix is regular on a connected graph, then centre.
     """
-    solve = _factorised(eye_array(W.shape[0]) - W, first=1)
+    solve = _factorised(csr_array(eye_array(W.shape[0]) - W), first=1)
 
     def apply(x: np.ndarray) -> np.ndarray:
         y = np.concatenate([[0.0], solve(x[1:] - x.mean())])
@@ -151,7 +151,7 @@ def most_negative_eigenvalue(W: csr_array) -> float:
     Lanczos runs on the inverse of I + W.
     """
     try:
-        solve = _factorised(eye_array(W.shape[0]) + W, first=0)
+        solve = _factorised(csr_array(eye_array(W.shape[0]) + W), first=0)
     except RuntimeError:
         return -1.0
     return 1 / _dominant(solve, W.shape[0], tolerance=1e-10) - 1
@@ -161,7 +161,7 @@ def _factorised(matrix: csr_array, first: int) -> Callable[[np.ndarray], np.ndar
     """Return a solver for the symmetric positive definite `matrix` without its rows and columns before `first`."""
     from scipy.sparse.linalg import splu
 
-    block = csc_array(csr_array(matrix)[first:, first:])
+    block = csc_array(matrix[first:, first:])
     lu = splu(block, permc_spec="MMD_AT_PLUS_A", diag_pivot_thresh=0.0, options={"SymmetricMode": True})
     return lambda b: np.asarray(lu.solve(b))
 

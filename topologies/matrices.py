@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from scipy.sparse import csr_array, diags_array, eye_array
@@ -153,7 +153,7 @@ class Dense:
 
 
 MixingMatrix = Identity | Mean | Permutation | Sparse | Dense
-AnyMatrix: TypeAlias = "np.ndarray | csr_array | csc_array | coo_array | MixingMatrix"
+type AnyMatrix = np.ndarray | csr_array | csc_array | coo_array | MixingMatrix
 
 
 def as_csr(W: AnyMatrix) -> csr_array:

@@ -7,12 +7,9 @@ A loop over `GRAPHS` that was written for 0.2.0 cannot know that a later graph n
 from __future__ import annotations
 
 from collections import ChainMap
-from typing import TypeVar
-
-Row = TypeVar("Row")
 
 
-def table_of(rows: dict[str, Row], released: str) -> ChainMap[str, Row]:
+def table_of[Row](rows: dict[str, Row], released: str) -> ChainMap[str, Row]:
     """Return a table of all `rows`, in their order.
 
     Its first map has the rows named in `released`, with spaces between them. It also gets the parts that users

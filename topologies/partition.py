@@ -19,7 +19,7 @@ cases):
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 import networkx as nx
 import numpy as np
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from topologies.matrices import AnyMatrix
     from topologies.schedules import Schedule
 
-    Side: TypeAlias = Callable[[csr_array, int], np.ndarray]  # chooses a number of nodes of a symmetric pattern
+    type Side = Callable[[csr_array, int], np.ndarray]  # chooses a number of nodes of a symmetric pattern
 
 STEPS = 64
 REFINED_ENTRIES = 2**14  # networkx refines in Python: up to a second at this size

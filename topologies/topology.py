@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import dataclass
 from functools import lru_cache, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import networkx as nx
 import numpy as np
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 else:
     NetworkxGraph = nx.Graph  # the fields' types are evaluated, and the class takes no subscript
 
-Built = TypeVar("Built")
 SHARD_SIZES = "_shard_sizes"  # an attribute that is no field: the sizes follow from a run's other settings
 
 
@@ -193,7 +192,7 @@ def _check_name(kind: str, name: str, known: Collection[str], formats: Collectio
     check_name(kind, name, known)
 
 
-def cached_by_content(build: Callable[[Topology], Built]) -> Callable[[Topology], Built]:
+def cached_by_content[Built](build: Callable[[Topology], Built]) -> Callable[[Topology], Built]:
     """Cache `build` for each topology, until its files or the parts that it names change."""
 
     @lru_cache(maxsize=16)

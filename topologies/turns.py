@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from heapq import heappop, heappush
 from itertools import count
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -26,8 +26,6 @@ from topologies.schedules import Schedule
 MOST_KEPT = 64  # graphs of a period
 LATENCIES_AT_ONCE = 4096
 
-T = TypeVar("T")
-G = TypeVar("G")
 
 # From a step and its W: the W of the messages that arrive, that of those that are sent, and the present nodes (n,).
 Failures = Callable[[int, MixingMatrix], tuple[MixingMatrix, MixingMatrix, np.ndarray | None]]
@@ -95,7 +93,7 @@ class Queues:
         return mean * next(self._factors) if self.speeds.latency_spread else mean
 
 
-class Turns(ABC, Generic[T, G]):
+class Turns[T, G](ABC):
     """The turns of a run, step by step. They depend on the arguments alone, and are made when they are asked for.
 
     Args:

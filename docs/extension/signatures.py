@@ -85,23 +85,21 @@ STUB_TEXT = """\
 # fmt: off
 
 from collections.abc import Iterator
-from typing import Any, Literal, Protocol, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, Literal, Protocol, Unpack, overload
 import numpy.typing as npt
 from dsgd.training.settings.run_arguments import AnySettings
 {imports}
 
-_Value = TypeVar("_Value", covariant=True)
-
 # Unlike `list`, it admits a list of a narrower type. Unlike `Sequence`, it admits no tuple, which is not swept.
-class _List(Protocol[_Value]):
-    def __iter__(self) -> Iterator[_Value]: ...
+class _List[Value](Protocol):
+    def __iter__(self) -> Iterator[Value]: ...
     def reverse(self) -> None: ...
 
-_Swept: TypeAlias = _Value | _List[_Value] | npt.NDArray[Any]
+type _Swept[Value] = Value | _List[Value] | npt.NDArray[Any]
 
 # An observer needs only one of its methods.
 {hooks}
-_Observer: TypeAlias = {observer}
+type _Observer = {observer}
 
 class _AnyKeywords(AnySettings, total=False):
 {options}

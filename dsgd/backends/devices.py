@@ -155,7 +155,7 @@ def _ask_nvidia_smi() -> str:
     command = [program, "--query-gpu=driver_version", "--format=csv,noheader"]
     try:
         return subprocess.run(command, capture_output=True, check=True, timeout=5).stdout.decode(errors="replace")
-    except (OSError, subprocess.SubprocessError):  # a cluster's login node has the program, but no GPU
+    except OSError, subprocess.SubprocessError:  # a cluster's login node has the program, but no GPU
         return ""
 
 

@@ -146,7 +146,7 @@ class _Pool:
         """Answer a worker's next message, or replace the worker."""
         try:
             message = worker.pipe.recv_bytes()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             worker.process.join(SECONDS_FOR_TRACEBACK)
             self._replace(worker, BackendError(LOST))
             return
@@ -224,7 +224,7 @@ def _work(pipe: Connection, gpu: int | None) -> None:
     try:
         pipe.send_bytes(SETUP)
         setup = pipe.recv_bytes()
-    except (EOFError, OSError):  # the driver is gone
+    except EOFError, OSError:  # the driver is gone
         return
     _train(*pickle.loads(setup), pipe=pipe, gpu=gpu)
 
@@ -262,7 +262,7 @@ def _train(
                 pipe.send_bytes(WARNING + pickle.dumps(shown))
             pipe.send_bytes(message)
             return pipe.recv_bytes()
-        except (EOFError, OSError):  # the driver has no more groups, or is gone
+        except EOFError, OSError:  # the driver has no more groups, or is gone
             raise SystemExit from None
 
     recording = warnings.catch_warnings(record=True)  # noqa: TID251  # it encloses all threads of this process

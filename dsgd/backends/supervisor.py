@@ -307,7 +307,7 @@ def _all_answer(workers: Sequence[Place], method: str, timeout: float) -> bool:
     try:
         for answer in [worker.ask(method) for worker in workers]:
             answer(timeout)
-    except (PlaceLost, BackendError):
+    except PlaceLost, BackendError:
         return False
     return True
 

@@ -84,7 +84,7 @@ def read_settings(
     loss: str | None,
     more: Sequence[str] = (),
     recorded: Mapping[str, Any] | None = None,
-) -> "TypedSettings":
+) -> TypedSettings:
     """Read the configuration file, if it comes first and its contents are not `recorded`, and keep the overrides.
 
     Load the files of `--model`, `--data` and `--loss`. Add the overrides that choose their parts, and `more`.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import load_torch
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
     from dsgd.training.run import Run
     from topologies import Schedule
-
-T = TypeVar("T")
 
 
 def check_run(run: Run) -> None:
@@ -103,7 +101,7 @@ def _check_files(run: Run) -> None:
         raise ConfigError(*(MissingFile(f"{path}: {reason}") for path in missing))
 
 
-def _blamed(path: str, look: Callable[[], T]) -> T:
+def _blamed[T](path: str, look: Callable[[], T]) -> T:
     try:
         return look()
     except REFUSALS as error:

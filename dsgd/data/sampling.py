@@ -152,7 +152,7 @@ class PoissonSampler(Sampler):
         # A binomial size and then a uniform subset equal a coin for each example, without a pass over the shard.
         sizes, stream = self.sizes(step), generator(self.seed, "poisson batches", step, replica)
         chosen = stream.choice(self.shards[replica], max(1, sizes[replica]), replace=False)
-        return np.resize(chosen, max(1, sizes.max()))
+        return np.resize(chosen, max(1, int(sizes.max())))
 
 
 def _drawn(source: Sampler, start: int, stop: int) -> Indices:

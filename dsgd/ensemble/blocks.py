@@ -7,14 +7,13 @@ operation costs a launch there.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from dsgd.ensemble.threads import over_parts
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-Piece = TypeVar("Piece")
 
 BLOCK = 2**18  # numbers of each matrix at a time
 
@@ -52,7 +51,7 @@ def over_rows(work: Callable[..., object], *matrices: Tensor) -> None:
     over_pieces(lambda top: work(*(one[top : top + height] for one in matrices)), range(0, rows, height))
 
 
-def over_pieces(work: Callable[[Piece], object], pieces: Sequence[Piece]) -> None:
+def over_pieces[Piece](work: Callable[[Piece], object], pieces: Sequence[Piece]) -> None:
     """Call `work` on every piece, on all threads."""
 
     def part(start: int, stop: int) -> None:

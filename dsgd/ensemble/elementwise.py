@@ -6,17 +6,15 @@ Each operation is torch's own, on the matrices (rows, d). None works in place, s
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-V = TypeVar("V")
 
-
-class Elementwise(Generic[V]):
+class Elementwise[V]:
     """The operations of a vector, each of which returns a new vector V. An annotation here adds a tensor's method."""
 
     __slots__ = ()

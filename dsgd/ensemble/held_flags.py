@@ -6,16 +6,13 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, field
 from threading import RLock
-from typing import Generic, TypeVar
 
 # The flags belong to the process. A thread holds this while it reads or writes them, and takes no other lock then.
 FLAGS = RLock()
 
-Value = TypeVar("Value")
-
 
 @dataclass(eq=False)
-class _Holder(Generic[Value]):
+class _Holder[Value]:
     """An open block, with the value that the flag would have without it and the later ones."""
 
     change: Callable[[Value], Value]
@@ -23,7 +20,7 @@ class _Holder(Generic[Value]):
 
 
 @dataclass(frozen=True, eq=False)
-class Flag(Generic[Value]):
+class Flag[Value]:
     """A flag of the process, and the blocks that hold it, oldest first."""
 
     read: Callable[[], Value]

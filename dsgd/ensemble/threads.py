@@ -15,11 +15,8 @@ from contextvars import ContextVar
 from functools import cache
 from itertools import pairwise
 from threading import Lock, Thread
-from typing import TypeVar
 
 from dsgd.ensemble.resources import control_groups, lines_of
-
-Done = TypeVar("Done")
 
 _LOCK, _ORIGINAL = Lock(), list[int]()  # torch has one number of threads for the whole process
 _COUNT: ContextVar[int | None] = ContextVar("threads", default=None)
@@ -73,7 +70,7 @@ def thread_count() -> int:
     return _COUNT.get() or torch.get_num_threads()
 
 
-def in_thread(work: Callable[[], Done]) -> Future[Done]:
+def in_thread[Done](work: Callable[[], Done]) -> Future[Done]:
     """Run `work` in a daemon thread that ends with the process, for calls that may never return."""
     done: Future[Done] = Future()
 

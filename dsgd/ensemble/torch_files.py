@@ -17,7 +17,7 @@ def torch_file_problem(path: Path) -> str | None:
             return None
         with path.open("rb") as file:
             start = file.read(512)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not (start.startswith(BEFORE_ZIP) or (start.startswith(ZIP) and b"data.pkl" in start)):
         return None

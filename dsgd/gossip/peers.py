@@ -59,7 +59,7 @@ def chosen_edges(name: str, n: int) -> Sparse:
         gaps = np.frombuffer(packed, "<u4")
         numbers = gaps.cumsum(dtype=np.int64)[gaps != SKIP]
         return Sparse(csr_array((np.ones(len(numbers)), np.divmod(numbers, n)), shape=(n, n)))
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         raise InputError("got a damaged record of the chosen peers; expected it as dsgd wrote it") from None
 
 

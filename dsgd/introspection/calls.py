@@ -7,10 +7,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from uuid import uuid4
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 @dataclass
@@ -39,7 +37,7 @@ def new_call(may_refuse: bool) -> Iterator[None]:
         CALL.reset(token)
 
 
-def once_per_call(function: Function) -> Function:
+def once_per_call[Function: Callable[..., Any]](function: Function) -> Function:
     """Keep a function's first answer until the call ends. Texts count by value, and other arguments by identity."""
 
     @wraps(function)

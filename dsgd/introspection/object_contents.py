@@ -43,9 +43,9 @@ HOLDERS: dict[type, tuple[str, ...]] = {  # classes that pickle cannot take apar
     property: ("fget", "fset"),
     staticmethod: ("__func__",),
 }
-# Python 3.14 computes annotations by functions, which enclose the whole namespace of their class. Wrappers such as
-# `staticmethod` store the result when it is first read; before 3.14 they always have it, and digests include it.
-LAZY_ANNOTATIONS = ("__annotate__", "__annotate_func__", "__annotations__") if sys.version_info >= (3, 14) else ()
+# Python computes annotations by functions, which enclose the whole namespace of their class. Wrappers such as
+# `staticmethod` store the result when it is first read.
+LAZY_ANNOTATIONS = ("__annotate__", "__annotate_func__", "__annotations__")
 
 # Objects from these modules report or coordinate. They decide no number, and refer to half the process.
 BYSTANDERS = re.compile(

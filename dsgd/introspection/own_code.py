@@ -30,7 +30,7 @@ APPEND = r"LOAD_(ATTR|METHOD):(append|appendleft|extend|update)\b"
 KEY = r"LOAD_(?!ATTR)\S+ (LOAD_ATTR\S+ )*"
 FILLS_WHOLE = re.compile(rf"{APPEND}|{KEY}STORE_SUBSCR|\S+:setdefault {KEY}BUILD_LIST:0 (\w*CALL:2 )+{APPEND}")
 FILLS_ITEM = re.compile(rf"{KEY}BINARY_\S+ {APPEND}")  # `[key].append(...)`
-ENCLOSES = re.compile(r"(LOAD_FAST\S+ )*BUILD_TUPLE\S+ LOAD_CONST:<code")  # Python 3.13 loads a closure like a value
+ENCLOSES = re.compile(r"(LOAD_FAST\S+ )*BUILD_TUPLE\S+ LOAD_CONST:<code")  # Python loads a closure like a value
 LOADS = re.compile(r"LOAD_(\w*(GLOBAL|DEREF)|NAME)")  # of a global or enclosed variable
 GET_ENDS = re.compile(r"(LOAD_(CONST|SMALL_INT) )?CALL\b")  # after the key of `.get("key")` or `.get("key", 0.5)`
 
@@ -92,7 +92,7 @@ def code_digest(source: bytes) -> str:
         if not re.search(r"__doc__|getdoc", ast.unparse(tree)):
             without_docstrings(tree)
         source = ast.unparse(tree).encode()
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         pass
     return hashlib.sha256(source).hexdigest()
 
@@ -217,7 +217,7 @@ def fills(code: CodeType, name: str, attribute: bool) -> Iterator[Literal["whole
     """Yield what each use of a variable or attribute fills: the container, or its items; None for any other use."""
     steps = []
     for operation, argument in _instructions(code):
-        if "LOAD_FAST" in operation and isinstance(argument, tuple):  # Python 3.13 joins two instructions
+        if "LOAD_FAST" in operation and isinstance(argument, tuple):  # Python joins two instructions
             steps += [("LOAD_FAST", variable) for variable in argument]
         else:
             steps.append((operation, argument))

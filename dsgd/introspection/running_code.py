@@ -90,7 +90,7 @@ def _imported_names(source: bytes, package: str) -> list[tuple[str, str, str]]:
     try:
         nodes = [node for node in ast.parse(source).body if isinstance(node, ast.ImportFrom)]
         modules = [resolve_name("." * node.level + (node.module or ""), package) for node in nodes]
-    except (SyntaxError, ValueError, ImportError):
+    except SyntaxError, ValueError, ImportError:
         return []
     pairs = zip(modules, nodes, strict=True)
     return [(module, one.name, one.asname or one.name) for module, node in pairs for one in node.names]
@@ -135,7 +135,7 @@ def _definition(source: bytes, line: int, name: str) -> str | None:
     try:
         block = inspect.getblock(StringIO(decode_source(source)).readlines()[line - 1 :])
         (function,) = ast.parse(textwrap.dedent("".join(block))).body
-    except (SyntaxError, ValueError, TokenError):
+    except SyntaxError, ValueError, TokenError:
         return None
     if not isinstance(function, ast.FunctionDef) or function.name != name:
         return None
@@ -148,7 +148,7 @@ def _compiled(source: bytes) -> dict[str, list[CodeType]]:
     found = defaultdict(list)
     try:
         waiting = [compile(source, "", "exec", dont_inherit=True)]
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return {}
     for code in waiting:
         found[code.co_qualname].append(code)

@@ -1,20 +1,16 @@
-"""Read the signature of a user's function on every version of Python."""
+"""Read the signature of a user's function."""
 
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
     """Return a function's signature, also if its annotations name what only a type checker imports."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def required_arguments(function: Callable[..., Any]) -> list[str]:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.transfers import column_blocks
@@ -14,25 +15,12 @@ if TYPE_CHECKING:
 
     from dsgd.gossip import Distributed
 
-T = TypeVar("T")
 MULTIPLIER = 0x2545F4914F6CDD1D  # of xorshift64* (Vigna, 2016)
 NUMBERS_AT_ONCE, FEW_COLUMNS = 2**20, 1024
 
 
-class collective_property(Generic[T]):
-    """A cached property that communicates, so all workers must first read it together.
-
-    Python 3.11's `cached_property` holds one lock for all instances, which would deadlock workers that are threads.
-    """
-
-    def __init__(self, compute: Callable[[Any], T]) -> None:
-        self.compute, self.__doc__ = compute, compute.__doc__
-
-    def __get__(self, instance: object, owner: type | None = None) -> T:
-        if instance is None:
-            return self  # type: ignore[return-value]  # only introspection reads the class
-        vars(instance)[self.compute.__name__] = value = self.compute(instance)
-        return value
+class collective_property[T](cached_property[T]):
+    """A cached property that communicates, so all workers must first read it together."""
 
 
 @dataclass(frozen=True)

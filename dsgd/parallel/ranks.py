@@ -95,8 +95,8 @@ class Ranks:
         # rank of the world to join the split. The others never come here, so some ranks use the group that they have.
         borrows = by_nccl and some and dist.group.WORLD is not None and dist.group.WORLD.bound_device_id is not None
         with self._awaiting("starts", range(self.n)):  # groups of our own keep clear of the script's messages
-            self._texts = new(backend="gloo")
-            self._numbers = group if borrows else new(backend="nccl" if by_nccl else "gloo")
+            self._texts: Any = new(backend="gloo")
+            self._numbers: Any = group if borrows else new(backend="nccl" if by_nccl else "gloo")
         self.total(torch.zeros(1, 1), "starts")  # NCCL needs all ranks in a group's first operation
 
     def close(self) -> None:
@@ -194,7 +194,7 @@ class Ranks:
         self.meet(range(self.n), f"{doing} ({len(rows)} rows)")
         totals = [row.to(self._device) for row in rows]
         with self._awaiting(doing, range(self.n)):
-            works = [dist.all_reduce(total, group=self._numbers, async_op=True) for total in totals]
+            works: list[Any] = [dist.all_reduce(total, group=self._numbers, async_op=True) for total in totals]
             for row, total, work in zip(rows, totals, works, strict=True):
                 work.wait()
                 torch.div(total.to(row.device), self.n, out=row)
@@ -241,7 +241,7 @@ class Ranks:
     def _begin_total(self, row: Tensor, doing: str) -> Callable[[], Tensor]:
         self.meet(range(self.n), _with_size(doing, row))
         total = row.to(self._device, copy=True)
-        work = dist.all_reduce(total, group=self._numbers, async_op=True)
+        work: Any = dist.all_reduce(total, group=self._numbers, async_op=True)
 
         def summed() -> Tensor:
             with self._awaiting(doing, range(self.n)):

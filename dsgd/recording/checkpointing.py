@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from numbers import Real
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.backends.supervisor import PlaceLost
 from dsgd.backends.transfer import WorkerShards
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from dsgd.storage.run_folder import RunFolder
     from dsgd.training.engine.simulation import World
 
-Written = TypeVar("Written")
 Write = Callable[["Path"], Mapping[str, Any]] | None  # see `save`
 
 BUFFERS = "buffers"  # in the summary: their dtypes and shapes, which a training state lacks
@@ -192,7 +191,7 @@ class FolderKeeper:
             self.upload(path / MANIFEST)
             if not self._stops:
                 self.failure = None
-        except (PlaceLost, Superseded):
+        except PlaceLost, Superseded:
             raise
         except Exception as error:  # also a tensor that safetensors does not take, or no memory for its copy
             self._not_kept(error, world.ensemble.params.matrix.nbytes)
@@ -251,7 +250,7 @@ class FolderKeeper:
             self.warn(f"warning: the disk is full, so {path} has its model but lacks {' and '.join(sorted(self.lost))}")
         return summary
 
-    def write_result(self, write: Callable[[], Written]) -> Written:
+    def write_result[Written](self, write: Callable[[], Written]) -> Written:
         """Call `write` for a file that the run's models need. On a full disk it takes the final state's room."""
         try:
             return self.fitted(write)
@@ -288,7 +287,7 @@ class FolderKeeper:
         with contextlib.suppress(OSError):  # if there are others
             (self.folder.path / FOLDER).rmdir()
 
-    def fitted(self, write: Callable[[], Written]) -> Written:
+    def fitted[Written](self, write: Callable[[], Written]) -> Written:
         """Call `write`; while the disk is full, delete old checkpoints, but never the newest complete one."""
         while True:
             try:

@@ -353,7 +353,7 @@ def known_ids(folder: Path) -> dict[str, str | None]:
     """Return the ids of a run at its trackers, from the run's folder."""
     try:
         return json_in(folder / IDS)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
 
 

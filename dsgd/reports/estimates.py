@@ -40,7 +40,8 @@ def estimates(
         for mark in marks:
             axes.axvline(mark, color=INK, alpha=0.7, linewidth=1.0)
         for index, label in enumerate(labels):
-            style = look(index, label) | {"linestyle": ""}
+            style = look(index, label)
+            style["linestyle"] = ""
             shift = 0.75 * ((index + 0.5) / len(labels) - 0.5)  # the points of a row must not hide each other
             shown = {place + shift: row[label] for place, row in enumerate(labelled.values()) if label in row}
             for height, found in shown.items():

@@ -463,11 +463,13 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
         one = _cut_band(axes, replace(curve, x=[x + beside for x in curve.x]), floor, style["color"])
         draw_runs(axes, one, style, joined=not panel.over_setting)
         if panel.named:
-            axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, **style | {"linestyle": ""})
+            points: dict[str, Any] = style | {"linestyle": ""}
+            axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, **points)
             continue
         few = panel.scheme and not panel.ticks and len(one.x) > MOST_MARKERS
         every = math.ceil(len(one.x) / FEW_MARKERS) if few else max(1, len(one.x) // MOST_MARKERS)
-        axes.plot(one.x, floats(one.y), **style | {"markevery": (place % every, every) if few else every})
+        line: dict[str, Any] = style | {"markevery": (place % every, every) if few else every}
+        axes.plot(one.x, floats(one.y), **line)
         if sum(y is not None for y in one.lo or one.y) == 1:  # its band would have no width
             axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, color=style["color"], linestyle="")
         elif one.lo is not None and one.hi is not None:

@@ -89,7 +89,7 @@ def curves(
         axes.set(**{f"{axis}scale": "log" for axis in logarithmic})
         drawn = [_drawable(curve, logarithmic) for curve in (legible_runs(series) if joined else series)]
         for index, curve in enumerate(drawn):
-            style = look(index, _with_slope(curve)) | ({} if joined else {"linestyle": ""})
+            style: dict[str, Any] = look(index, _with_slope(curve)) | ({} if joined else {"linestyle": ""})
             axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, **style)
             draw_runs(axes, curve, style, joined=joined)
         for index, (slope, label) in enumerate(guides):
@@ -118,7 +118,8 @@ def traces(
         for index, curve in enumerate(_drawable(thinned(one), logarithmic) for one in named):
             if not curve.x:
                 continue
-            style = look(index, curve.label) | {"markevery": max(1, len(curve.x) // MOST_MARKERS), "markersize": 4}
+            style = look(index, curve.label)
+            style |= {"markevery": max(1, len(curve.x) // MOST_MARKERS), "markersize": 4}
             axes.plot(curve.x, floats(curve.y), **style)
             draw_runs(axes, curve, style)
             if curve.lo is not None and curve.hi is not None:
@@ -244,7 +245,8 @@ def surface(
             lines = axes.contour(x, y, grid, levels, colors=[INK], linewidths=0.8, linestyles="solid", alpha=0.6)
             axes.clabel(lines, fmt=dict(zip(levels, level_labels(levels), strict=True)), fontsize=8, colors=[INK])
         for place, mark in enumerate(marks):
-            axes.plot(mark.x, floats(mark.y), **look(place, mark.label) | {"linestyle": ""})
+            style: dict[str, Any] = look(place, mark.label) | {"linestyle": ""}
+            axes.plot(mark.x, floats(mark.y), **style)
         axes.set_aspect("equal")
         axes.locator_params(nbins=6)
         _legend(drawing, axes)

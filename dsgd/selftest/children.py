@@ -69,7 +69,7 @@ class Child:
             if not self._pipe.poll():
                 raise EOFError
             result, error = self._pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._process.join(SECONDS_TO_END)
             last = self.printed().strip().rpartition("\n")[2]
             raise _failed(f"its process ended with status {self._process.exitcode}{last and ': '}{last}") from None
@@ -98,7 +98,7 @@ def _serve(pipe: connection.Connection, log: Path, environment: dict[str, str]) 
     while True:
         try:
             function, arguments = pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             os._exit(0)  # a usual end would wait for NCCL
         try:
             pipe.send((function(*arguments), ""))

@@ -190,7 +190,7 @@ def _alive(pid: int) -> bool:
         return False
     try:
         os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
+    except ProcessLookupError, OverflowError:
         return False
     except PermissionError:
         return True
@@ -238,7 +238,7 @@ def json_of(text: str, name: object) -> Any:
         return json.loads(text)
     except json.JSONDecodeError as error:
         raise InputError(f"{name}, is not JSON: {error.msg}") from None
-    except (RecursionError, ValueError):  # nested too deeply, or a number of thousands of digits
+    except RecursionError, ValueError:  # nested too deeply, or a number of thousands of digits
         raise InputError(f"{name}, is not JSON of a reasonable depth and size") from None
 
 

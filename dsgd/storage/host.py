@@ -86,7 +86,7 @@ def _answered(command: list[str]) -> str | None:
     try:
         done = subprocess.run(command, capture_output=True, timeout=10, check=True)
         return done.stdout.decode(errors="replace").strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
 
 

@@ -134,7 +134,7 @@ def _lock(lock: int, exclusive: bool, folder: Path, patience: float = 0.0) -> bo
         try:
             _ask_system(lock, exclusive)
             return True
-        except (BlockingIOError, PermissionError):  # the second on Windows, and on its shared folders
+        except BlockingIOError, PermissionError:  # the second on Windows, and on its shared folders
             if time.monotonic() >= last:
                 raise Busy(folder, _holder(lock)) from None
             time.sleep(0.01)

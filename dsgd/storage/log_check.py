@@ -24,6 +24,6 @@ def is_complete(path: Path, summary: Mapping[str, Any]) -> bool:
     """Return True if a resume has nothing to train: the run is finished, and its log is whole."""
     try:
         check_log(path, summary, read_history(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return is_finished(path, summary)

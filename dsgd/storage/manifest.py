@@ -56,7 +56,7 @@ def manifest_of(path: Path) -> dict[str, Any]:
         intact = text == _text({name: value for name, value in content.items() if name != "sha256"})
     except OSError as error:
         raise Damaged(f"{path / MANIFEST} cannot be read ({error.strerror or error})") from None
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         intact = False
     if not intact:
         raise Damaged(f"{path / MANIFEST} is not as it was written")

@@ -220,7 +220,7 @@ class Mirror:
             written, owner = marker["format"], str(marker.get("owner"))
         except Missing:
             return None
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             repair = json.dumps({"format": FORMAT, "owner": "none"})
             raise StorageError(f"{self.storage.address}/{MARKER} is damaged; write {repair} into it") from None
         if written != FORMAT:

@@ -349,7 +349,7 @@ def steps_of(path: Path) -> int | None:
     try:
         config = read_config(path)
         return planned_steps(config, () if unit_of(config) == "steps" else read_events(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -132,8 +132,8 @@ def read_request(file: Path) -> Request:
         content["named"] = [*map(str, names["settings"])]
         content["tuned"] = {label: dict(values) for label, values in dict(names["tuned"]).items()}
     with suppress(TypeError, KeyError):
-        entries = [Entry(**entry) for entry in content["entries"]]
-        request = Request(**content | {"entries": entries})
+        entries = content["entries"] = [Entry(**entry) for entry in content["entries"]]
+        request = Request(**content)
         pairs = [(request, Request([])), *((entry, Entry("", "")) for entry in entries)]
         typed = all(type(value) is type(vars(blank)[name]) for one, blank in pairs for name, value in vars(one).items())
         # Anybody may have written the folder, and dsgd removes the folders of damaged runs.

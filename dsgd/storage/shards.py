@@ -24,7 +24,6 @@ Tensors = Mapping[str, "Tensor"]
 
 PIECE = 2**22  # the most bytes in one message, read or write
 LARGE_FILE = 2**28  # bytes
-MAP_NORESERVE = 0x4000  # Linux; Python names it from 3.13 on
 DTYPES = {  # torch's names, and those of safetensors
     **{f"float{bits}": f"F{bits}" for bits in (16, 32, 64)},
     **{f"{kind}{bits}": f"{kind[0].upper()}{bits}" for kind in ("int", "uint") for bits in (8, 16, 32, 64)},
@@ -166,7 +165,7 @@ def map_tensors(path: Path) -> dict[str, Tensor]:
         entries, size = json.loads(file.read(first - 8)), path.stat().st_size
         if sys.platform == "linux" and size > LARGE_FILE:
             # Linux refuses torch's mapping of a file that is larger than the memory. This one costs a file descriptor.
-            mapped = mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE | MAP_NORESERVE)
+            mapped = mmap.mmap(file.fileno(), 0, flags=mmap.MAP_PRIVATE | mmap.MAP_NORESERVE)
             whole: Any = torch.frombuffer(mapped, dtype=torch.uint8).untyped_storage()
         else:
             whole = torch.UntypedStorage.from_file(str(path), False, size)

@@ -155,7 +155,7 @@ def expects_record(file: Path) -> bool:
 
     try:
         return WITH_RECORD in read_metadata(file)
-    except (OSError, SafetensorError):  # reading its tensors reports it
+    except OSError, SafetensorError:  # reading its tensors reports it
         return False
 
 

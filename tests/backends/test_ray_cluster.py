@@ -54,6 +54,8 @@ def test_an_imported_ray_uses_the_token_for_each_connection_and_no_longer(home, 
         uses_token = core.get_authentication_mode() == core.AuthenticationMode.TOKEN
         return os.environ.get(MODE), "token" if uses_token else "disabled"
 
+    ray_cluster._reload_settings()
+    _, default = modes()
     at_init = []
     monkeypatch.setattr("ray.is_initialized", lambda: False)
     monkeypatch.setattr("ray.init", lambda **_: at_init.append(modes()))
@@ -67,7 +69,7 @@ def test_an_imported_ray_uses_the_token_for_each_connection_and_no_longer(home, 
     for _ in range(2):
         with ray_cluster.connected(address):
             assert at_init.pop() == (expected, expected)
-        assert modes() == (given, given or "disabled")
+        assert modes() == (given, given or default)
 
 
 @pytest.mark.parametrize("address", ["local", "auto"])

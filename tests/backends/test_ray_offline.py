@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.helpers.hosts import PATIENT, QUIET, ask_nobody
+from tests.helpers.hosts import LOCKED, PATIENT, QUIET, ask_nobody
 from tests.helpers.offline import succeed_offline, why_not
 from tests.helpers.waiting import DEADLINE
 
@@ -53,11 +53,12 @@ def test_a_run_in_ray_actors_asks_nobody_outside_and_its_cluster_ends(home):
 def test_a_cluster_of_ray_start_asks_nobody_outside(home):
     """Its API server has asked all that it asks once it says how usage is reported, and has tried to do so."""
     ask_nobody(home)
+    token = f"{BIN}/ray get-auth-token --generate > /dev/null"
     start = (
         f"{BIN}/ray start --head --node-ip-address 127.0.0.1 --temp-dir {home}/ray --num-cpus 1 --disable-usage-stats"
     )
     said = f"grep -rqs 'Usage reporting is disabled' {home}/ray/session_latest/logs"
-    script = f"{start} && until {said}; do sleep 0.2; done && sleep 5"
-    tried = succeed_offline("sh", "-c", script, env={"HOME": str(home), **QUIET, **PATIENT}, cwd=home)
+    script = f"{token} && {start} && until {said}; do sleep 0.2; done && sleep 5"
+    tried = succeed_offline("sh", "-c", script, env={"HOME": str(home), **LOCKED, **QUIET, **PATIENT}, cwd=home)
     assert tried.names == []
     assert tried.unroutable == 0

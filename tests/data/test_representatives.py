@@ -71,7 +71,7 @@ def test_of_dsgds_own_data_the_first_are_taken():
         try:
             sources.append(DATASETS[name]())
             sources[-1].load()
-        except (FileNotFoundError, ImportError):
+        except FileNotFoundError, ImportError:
             sources.pop()
     assert len(sources) > 10
     for source in sources:

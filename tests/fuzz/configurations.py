@@ -359,7 +359,7 @@ def spelled(config, random):
         return yaml.safe_dump(
             config, sort_keys=False, allow_unicode=True, default_flow_style=random.choice((None, False))
         )
-    except (yaml.YAMLError, UnicodeError, ValueError):
+    except yaml.YAMLError, UnicodeError, ValueError:
         return json.dumps(config)
 
 

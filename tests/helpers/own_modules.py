@@ -345,7 +345,7 @@ class Shadows(nn.Linear):
 def in_script(module):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        return torch.jit.script(module)
+        return torch.jit._script.script(module)  # public before torch 2.16
 
 
 class LimitedTokens(nn.Embedding):

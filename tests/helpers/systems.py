@@ -5,6 +5,7 @@ import fcntl
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess  # noqa: F401  it takes a system with msvcrt for Windows, so it is imported before
 import sys
@@ -39,6 +40,7 @@ def imitate_windows(patch):
         patch.setitem(sys.modules, name, None)
     patch.setitem(sys.modules, "msvcrt", SimpleNamespace(locking=locking, LK_NBLCK=2))
     patch.setattr(os, "kill", kill)
+    patch.setattr(shutil, "_rmtree_impl", shutil._rmtree_unsafe)  # the other keeps each folder open
 
 
 def keep_windows_rules_for_files():

@@ -255,9 +255,8 @@ VARIANTS = {  # functions of 0 or 1, with a part that tells the two apart
     "parametrized": (recurrent, "nonlinearity"),
     "traced by fx": (lambda k: torch.fx.symbolic_trace(lambda x: x + k), "_code"),
     "quantized": (lambda k: quietly(torch.quantize_per_tensor, torch.ones(2) * k, 0.5, 0, torch.qint8), ""),
+    "scripted": (lambda k: quietly(torch.jit._script.script, nn.Sequential(nn.LeakyReLU(k / 2))), "forward[0]"),
 }
-if hasattr(torch.jit, "script"):  # torch 2.16 has removed it
-    VARIANTS["scripted"] = (lambda k: quietly(torch.jit.script, nn.Sequential(nn.LeakyReLU(k / 2))), "forward[0]")
 
 
 @pytest.mark.slow

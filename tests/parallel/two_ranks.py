@@ -300,7 +300,7 @@ def state_without_buffers(rank):
 @scene()
 def scripted(rank):
     with warnings.catch_warnings(action="ignore"):  # torch's own, that scripting is deprecated
-        model = torch.jit.script(with_buffers(bias=[0.0]))
+        model = torch.jit._script.script(with_buffers(bias=[0.0]))
     optimizer, gossip = joined(model)
     model.bias += rank
     optimizer.step()

@@ -43,7 +43,7 @@ def test_yaml_is_that_of_1_2():
         ("a: \x07", "^f.yaml: not valid YAML"),
         ("a: K\udcf6ln.edgelist", r"got 'a: K\\udcf6ln\.edgelist'"),
         ("[" * (MAX_DEPTH + 2), "got more than 32 levels"),
-        ("[" * 100_000, "got more than 32 levels"),
+        ("[" * 100_000, "got more than 32 levels|exceeded maximum nesting depth"),
         ("- " * 100_000, "got more than 32 levels"),
         ("[" + "1," * 200_000 + "]", "got more than 50000 values"),
     ],

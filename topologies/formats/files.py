@@ -167,7 +167,7 @@ def version(path: Path) -> tuple[int, int] | None:
     """Return a file's time of modification in nanoseconds and its size in bytes; None if it cannot be read."""
     try:
         found = path.stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found.st_mtime_ns, found.st_size
 

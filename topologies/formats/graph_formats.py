@@ -97,7 +97,7 @@ def read_json_graph(file: Path) -> NamedEdges:
         index = {name: i for i, name in enumerate(names)}
         pairs = [index.setdefault(_name(end), len(index)) for edge in ends for end in edge]
         directed = bool(data.get("directed", False))
-    except (AttributeError, IndexError, KeyError, TypeError, ValueError):
+    except AttributeError, IndexError, KeyError, TypeError, ValueError:
         raise InputError(
             'got JSON without a graph; expected {"n": 3, "edges": [[0, 1], [1, 2]]} or networkx node-link data, with '
             "nodes named by text, whole numbers or lists of them: a mixing matrix goes to weights"

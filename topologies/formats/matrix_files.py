@@ -36,7 +36,7 @@ def read_rows(file: Path) -> np.ndarray:
     rows = read_json(file)
     try:
         return np.array(rows, dtype=np.float64)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise InputError("got other JSON; expected a list of rows of numbers, all of one length") from None
 
 
@@ -83,7 +83,7 @@ def read_matrix_market(file: Path) -> csr_array:
         rows, columns, entries, *_ = mminfo(io.BytesIO(content))
         # A header that promises too much is refused before memory is allocated for it.
         if max(rows, columns) <= MAX_NODES and entries <= len(content):
-            return csr_array(mmread(io.BytesIO(content)))
+            return csr_array(mmread(io.BytesIO(content), spmatrix=False))
     except Exception as error:  # of the parser in C++
         raise InputError(f"got another format ({first_line(error)}); expected Matrix Market") from None
     if max(rows, columns) > MAX_NODES:

@@ -49,7 +49,8 @@ class NamedEdges:
         names = list(graph)
         index = {name: i for i, name in enumerate(names)}
         pairs = np.array([(index[head], index[tail]) for head, tail in graph.edges()], dtype=np.int64).reshape(-1, 2)
-        named = labeled or (are_numbered(names) and any(isinstance(one, str) for _, one in graph.nodes(data="label")))
+        has_texts = any(isinstance(node.get("label"), str) for node in graph.nodes.values())
+        named = labeled or (are_numbered(names) and has_texts)
         found = [str(label) for _, label in graph.nodes(data="label", default="")] if named else []
         counts = Counter(found)
         labels = [label if label and counts[label] == 1 else name for name, label in zip(names, found, strict=False)]

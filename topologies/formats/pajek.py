@@ -57,7 +57,7 @@ def read_pajek(text: str) -> NamedEdges:
                 weight = words[2] if has_weight else "1"  # Pajek's default
                 pairs = [(_index(words[0], labels), _index(tail, labels), weight) for tail in tails]
                 (arcs if section.startswith("*arcs") else edges).extend(pairs)
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             expected = EXPECTED.get(section, "a section of a Pajek network")
             raise InputError(f"line {number}: got {shown(line.strip())!r}; expected {expected}") from None
     is_symmetric = entries.keys() == {(tail, head) for head, tail in entries}

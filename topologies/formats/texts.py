@@ -41,7 +41,7 @@ def read_json(file: Path) -> Any:
         return json.loads(text)
     except json.JSONDecodeError as error:
         raise InputError(f"got text that is not JSON ({first_line(error)}); expected JSON") from None
-    except (RecursionError, ValueError):
+    except RecursionError, ValueError:
         raise InputError("got JSON that is too deep or has too large numbers; expected a graph or matrix") from None
 
 

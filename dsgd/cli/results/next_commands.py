@@ -53,7 +53,7 @@ def _parse_command(folder: Path, kind: str, request: Request) -> list[str]:
         if kind == "study" and not text:
             text = read_summary(folder).get("command")
         return shlex.split(text) if isinstance(text, str) else []
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

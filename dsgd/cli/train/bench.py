@@ -32,7 +32,7 @@ def benchmarked(*, full: bool, compare: bool, device: str, seconds: float, out: 
     suite, peers = (import_module(f"dsgd_benchmarks.{name}") for name in ("suite", "peers"))
     device = str(LocalBackend(device).torch_device())
     workloads = suite.ON_GPU if device != "cpu" else suite.FULL if full else suite.BRIEF
-    others = peers.contenders if compare else (lambda *_: {})
+    others: Any = peers.contenders if compare else (lambda *_: {})
     found = list(suite.rows(workloads, seconds, device, others, say))
     if out is not None:
         suite.write(out, found, device)

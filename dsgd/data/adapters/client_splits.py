@@ -74,5 +74,5 @@ def _names(clients: PerClient) -> list[str]:
 def _is_empty(source: Any) -> bool:
     try:
         return source is None or len(source.sampler if is_loader(source) else source) == 0
-    except (TypeError, AttributeError, NotImplementedError):  # a stream has no length
+    except TypeError, AttributeError, NotImplementedError:  # a stream has no length
         return False

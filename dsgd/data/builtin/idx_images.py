@@ -46,7 +46,7 @@ class IdxImages:
         names = ((f"{name}.gz", name, name.replace("-idx", ".idx")) for name in self.files)
         try:
             return _load(self, tuple(data_files(some, folders, REMEDY) for some in names), train_size)
-        except (FileNotFoundError, InputError):
+        except FileNotFoundError, InputError:
             if not download:
                 raise
         for name in self.files:

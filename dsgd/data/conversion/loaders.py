@@ -57,7 +57,7 @@ def one_pass(loader: Any, name: str, seed: int = 0, sampled: list[int] | None = 
         for batch in _batches(loader, name, sampled):
             try:
                 yield from [batch] if loader.batch_sampler is None else unbatched(batch)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 wanted = "one that stacks examples into tensors, or the loader's dataset"
                 raise InputError(f"{name}: got a collator whose batches cannot be split; expected {wanted}") from None
 

@@ -119,7 +119,7 @@ def _numbers(cell: Any) -> Array | None:
         return None
     try:
         array = np.asarray(readable(cell))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     if not array.size:  # an empty list has no type
         return array.astype(np.int64)

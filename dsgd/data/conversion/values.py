@@ -75,7 +75,7 @@ def _numbers(given: Any, dimensions: int, columns: Sequence[str]) -> npt.NDArray
 def _number(value: Any) -> float:
     try:
         return float("nan") if np.iscomplexobj(value) else float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return float("nan")
 
 

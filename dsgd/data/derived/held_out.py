@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import copy
 from dataclasses import dataclass, fields, is_dataclass, replace
 from hashlib import sha256
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -17,8 +17,6 @@ from dsgd.data.partition import Indices
 from dsgd.data.representatives import in_blocks, order_of, representatives, seeded_sample
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -49,7 +47,7 @@ class ValidationSplit:
         return hash((vars(self)["source"], vars(self)["size"]))
 
 
-def with_split_rule(part: T, rule: SplitRule) -> T:
+def with_split_rule[T](part: T, rule: SplitRule) -> T:
     """Return a data set, or a part that holds some, with this rule in every validation split."""
     if not is_dataclass(type(part)):
         return part

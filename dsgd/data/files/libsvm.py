@@ -58,7 +58,7 @@ def read_sparse(knob: str, file: str) -> tuple[Any, Array]:
             x, y = load_svmlight_file(lines, zero_based=True)
         except InputError:
             raise
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             shown = lines.latest[:SHOWN].decode(errors="replace").strip() + " ..." * (len(lines.latest) > SHOWN)
             raise InputError(f"{file}, line {lines.number}: got {shown!r}; expected {FORM}{_hint(lines)}") from None
         except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:

@@ -99,7 +99,7 @@ class Reader:
         try:
             with open(os.devnull, "wb") as nowhere:
                 pickle.dump(given, nowhere)
-        except (pickle.PicklingError, AttributeError):
+        except pickle.PicklingError, AttributeError:
             from ray import cloudpickle
 
             return _unpickled, (cloudpickle.dumps(given),)

@@ -115,7 +115,7 @@ def verdict_of(network: Network, batches: Batches, batch_size: int, like: Tensor
         with PROCESS_STATE, redirect_stdout(spy) if debugging_call(network.module) == "print" else nullcontext():
             try:
                 trial = Trial(network, row, batches(count), whole=count == batch_size)
-            except (KnobError, ShapesChange):
+            except KnobError, ShapesChange:
                 if count == batch_size:
                     raise
                 trial = Trial(network, row, batches(count := batch_size), whole=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from dsgd.declarations import declared
 from dsgd.ensemble.modules.closures import rebind, rebound
@@ -18,15 +18,13 @@ from dsgd.introspection.debugging import HOOK_TABLES, has_hooks, hook_logs
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-Layer = TypeVar("Layer", bound="nn.Module")
-
 
 def embeds_tokens(module: object) -> bool:
     """True if the module reads tokens as they are stored, as dsgd's language models do."""
     return declared(ModuleTraits, module).embedding_width is not None
 
 
-def copied(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
+def copied[Layer: "nn.Module"](module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
     """Return a deep copy whose closures and hooks call its own layers.
 
     Tensors that a pass has left behind lose their history, and objects without a copy, such as a lock, stay the same.
@@ -70,13 +68,13 @@ def copied(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer
     return made
 
 
-def copied_to_host(module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
+def copied_to_host[Layer: "nn.Module"](module: Layer, shared: Sequence[tuple[Tensor, Tensor]] = ()) -> Layer:
     """Return a copy that can travel: a process would load a GPU's tensors onto that very card, or fail without it."""
     made = copied(module, shared)
     return made.cpu() if any(tensor.is_cuda for tensor in tensors_of(made).values()) else made
 
 
-def cpu_copy(module: Layer) -> Layer:
+def cpu_copy[Layer: "nn.Module"](module: Layer) -> Layer:
     """Return a copy for trials with made-up numbers: on a GPU, an index out of range would end the CUDA context."""
     return copied_to_host(module, [(tensor, tensor.cpu()) for tensor in large_tensors(module).values()])
 
@@ -105,7 +103,7 @@ def large_tensors(module: nn.Module) -> dict[str, Tensor]:
     return {path: one for path, one in dense.items() if isinstance(one, torch.nn.Parameter) or not one.requires_grad}
 
 
-def working_copy(module: Layer, real: RealModule | None, changing: Collection[str]) -> Layer:
+def working_copy[Layer: "nn.Module"](module: Layer, real: RealModule | None, changing: Collection[str]) -> Layer:
     """Return a copy to compute with. It shares the large trained parameters, since rows take their place.
 
     A user's module, which has a `real` one, also shares the other large tensors that its check saw no pass write to,

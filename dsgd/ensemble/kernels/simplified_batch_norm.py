@@ -12,7 +12,7 @@ import math
 from collections.abc import Sequence
 from copy import copy
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.kernels.criteria import signs
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 EPS = 1e-6  # a lower limit for the root, for units that are 0 on all inputs
-
-Joined = TypeVar("Joined", bound=RowFunction)
 
 
 def sim_bn(shape: tuple[int, ...], width: int, outputs: int) -> nn.Module:
@@ -47,7 +45,7 @@ def normalise_by(module: nn.Module, inputs: Tensor) -> None:
     module.inputs = inputs.flatten(1)
 
 
-def joint(networks: Sequence[Joined], rows: int) -> Joined:
+def joint[Joined: RowFunction](networks: Sequence[Joined], rows: int) -> Joined:
     """Merge networks that differ only in the inputs for normalisation into one for all their rows, `rows` each.
 
     For networks without these kernels return the first one; they must not differ (`one_for_all`).

@@ -240,5 +240,5 @@ def _hooks() -> _Hooks | None:
             seed(1)
             drawn = torch.rand(4, device=cpu, generator=hooks.stand_in)
         return hooks if drawn.equal(torch.rand(4, device=cpu, generator=torch.Generator().manual_seed(1))) else None
-    except (AttributeError, TypeError, ValueError, RuntimeError):
+    except AttributeError, TypeError, ValueError, RuntimeError:
         return None

@@ -23,7 +23,7 @@ from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.fusion.plan import LEAST_INPUTS_ALONE, plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.sequential import InTurn, buffers_of, free_worker
-from dsgd.ensemble.kernels.worker import Done, Worker
+from dsgd.ensemble.kernels.worker import Worker
 from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import thread_count, torch_threads
@@ -93,7 +93,7 @@ class Vmapped:
         with torch.enable_grad():
             return self._either(p, x if shared else x[0], by_blocks, loop)
 
-    def _either(
+    def _either[Done](
         self, p: Params, x: Tensor, by_blocks: Callable[[Sequence[slice], Survey], Done], loop: Callable[[], Done]
     ) -> Done:
         """Take a pass by blocks or by the loop, given the inputs x of one row."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dsgd.ensemble.alignment import aligned, aligned_parts
 from dsgd.ensemble.gpu_errors import is_fatal
@@ -27,7 +27,6 @@ from dsgd.errors import KnobError
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-Done = TypeVar("Done")
 
 LARGE_GRADIENT = 2**15  # numbers; smaller ones together take little memory, and a hook would cost more than their copy
 
@@ -76,7 +75,7 @@ class Worker:
         self._untouched = (self.start or ModuleState(self.module)) if verdict and self.channels_last else None
         self._last_now = False
 
-    def in_either_order(self, whole_pass: Callable[[], Done]) -> Done:
+    def in_either_order[Done](self, whole_pass: Callable[[], Done]) -> Done:
         """Call a function that takes a replica and passes it through the module, with channels last if it has them.
 
         A `view` in a branch that the check did not reach fails with channels last. Then the function is called again in

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.modules.modes import start_training
@@ -21,8 +21,6 @@ from dsgd.ensemble.process_state import PROCESS_STATE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
-
-Found = TypeVar("Found")
 
 
 @contextmanager
@@ -211,7 +209,7 @@ class RealModule:
             found.update(before)
             self.written.update(before)
 
-    def evaluate(self, call: Callable[[nn.Module, Tensor], Found], x: Tensor) -> Found:
+    def evaluate[Found](self, call: Callable[[nn.Module, Tensor], Found], x: Tensor) -> Found:
         """Return the outputs for the inputs x in evaluation mode, with the initial weights."""
         import torch
 

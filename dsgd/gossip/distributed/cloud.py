@@ -26,14 +26,6 @@ class SlicedCloud(Cloud):
     d: int
 
     @property
-    def axes(self) -> Tensor:
-        # Python 3.11 locks a cached_property for all instances, so workers that are threads would wait forever.
-        cache: dict[str, Tensor] = vars(self)
-        if "axes" not in cache:
-            cache["axes"] = vars(Cloud)["axes"].func(self)
-        return cache["axes"]
-
-    @property
     def trace(self) -> Tensor:
         return self.workers.total(super().trace)
 

@@ -205,7 +205,6 @@ def listening_store(host: str, timeout: float) -> tuple[Store, int]:
 
     listener = socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     port = listener.getsockname()[1]
-    # Before torch 2.8 the store's default libuv server does not accept an open socket.
     return TCPStore(
         host,
         port,
@@ -213,7 +212,6 @@ def listening_store(host: str, timeout: float) -> tuple[Store, int]:
         wait_for_workers=False,
         timeout=timedelta(seconds=timeout),
         master_listen_fd=listener.detach(),
-        use_libuv=False,
     ), port
 
 

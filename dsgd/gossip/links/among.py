@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 import numpy as np
 from scipy.sparse import csr_array
@@ -23,10 +23,8 @@ from topologies import Identity, Mean, MixingMatrix, Permutation, Sparse
 if TYPE_CHECKING:
     from torch import Tensor
 
-W = TypeVar("W")
 
-
-class Among(Generic[W]):
+class Among[W]:
     """A mixer of some of the rows that `inner` holds. It takes matrices W in which nobody hears the other rows.
 
     Args:

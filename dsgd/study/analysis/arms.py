@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.quantities import number_in
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 Names = str | Sequence[str] | Mapping[str, Sequence[Any] | None]  # settings, perhaps with the values to take
 Values = tuple[Any, ...]
-Options = TypeVar("Options", bound=Any)
 Networks = Callable[[], Mapping["Key", str]]  # returns the name of each run's network, which may read their folders
 
 RATE = "learning_rate.lr"
@@ -62,7 +61,7 @@ def scaled_rates(configs: Sequence[Mapping[str, Any]]) -> dict[str, list[float |
 def _lr_factor(config: Mapping[str, Any]) -> float | None:
     try:
         return LrScaling(**config["lr_scaling"]).factor(config["batch_size"], config["topology"]["n"])
-    except (KeyError, TypeError, ValueError):  # the run has no scaling, or its subclass of `Run` uses the name
+    except KeyError, TypeError, ValueError:  # the run has no scaling, or its subclass of `Run` uses the name
         return None
 
 
@@ -172,7 +171,7 @@ def texts_of(keys: Iterable[Key]) -> set[str]:
     return {text for name, value in pairs for text in (name, as_typed(value), named_value(name, value))}
 
 
-def resolve_options(keys: Collection[Key], options: Options, *fields: str) -> Options:
+def resolve_options[Options: Any](keys: Collection[Key], options: Options, *fields: str) -> Options:
     """Return a dataclass of options with the settings in these fields `resolved`."""
     given = {name: vars(options)[name] for name in fields}
     return replace(options, **{name: resolved(keys, one) for name, one in given.items() if one and one is not True})

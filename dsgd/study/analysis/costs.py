@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.quantities import UNITS
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
@@ -16,7 +16,6 @@ from dsgd.targets import COSTS, Median, Target, median_of, target_of
 if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
 
-Cell = TypeVar("Cell")
 Targets = float | str | Sequence[float | str]
 
 SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
@@ -53,13 +52,13 @@ def with_targets(
     return found
 
 
-def medians(cells: Mapping[Cell, Sequence[History]], one: Outcome) -> dict[Cell, Median | None]:
+def medians[Cell](cells: Mapping[Cell, Sequence[History]], one: Outcome) -> dict[Cell, Median | None]:
     """Return the median cost in each cell; None where a run has not measured it."""
     assert one.target, "only a target has a cost"
     return {at: median_of([one.target.arrival(rows).cost(one.column) for rows in runs]) for at, runs in cells.items()}
 
 
-def reached_entries(cells: Mapping[Cell, Sequence[History]], target: Target) -> dict[Cell, Entry]:
+def reached_entries[Cell](cells: Mapping[Cell, Sequence[History]], target: Target) -> dict[Cell, Entry]:
     """Return for each cell how many of its runs have reached the target, and how many diverged."""
     entries = {}
     for at, runs in cells.items():
@@ -70,7 +69,7 @@ def reached_entries(cells: Mapping[Cell, Sequence[History]], target: Target) -> 
     return entries
 
 
-def cost_entries(
+def cost_entries[Cell](
     found: Mapping[Cell, Median | None], in_bytes: bool, intervals: bool, among: Sequence[Sequence[Cell]]
 ) -> tuple[Unit, dict[Cell, Entry]]:
     """Return the unit of a cost and its cells, with each group's lowest median marked, and those printed like it."""
@@ -108,7 +107,7 @@ def _rounded(value: float, down: bool = False) -> str:
     return f"{math.floor(value * 10**decimals + 1e-9) / 10**decimals if down else value:.{decimals}f}"
 
 
-def notes_on(cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], intervals: bool) -> list[str]:
+def notes_on[Cell](cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], intervals: bool) -> list[str]:
     """Say what the costs of targets are, how fine they are measured, and what their marks mean."""
     found = [median for one in costs for median in medians(cells, one).values() if median]
     arrivals = [one.target.arrival(rows) for one in costs if one.target for runs in cells.values() for rows in runs]

@@ -21,9 +21,9 @@ from dsgd.study.analysis.per_node import NODE, NODE_COLUMNS, NodeHistories, as_r
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from typing import TypeVar
 
     from matplotlib.figure import Figure
-    from typing_extensions import TypeVar
 
     from dsgd.study.analysis.arms import Networks
     from dsgd.study.analysis.histories import History

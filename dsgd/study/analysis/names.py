@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.reports.settings import as_typed
@@ -14,12 +14,11 @@ from dsgd.study.analysis.keys import Key, is_plain
 if TYPE_CHECKING:
     from dsgd.training.run import Run
 
-Value = TypeVar("Value")
 
 LONGEST = 60  # characters of an object's parameters; a longer name would fill a legend
 
 
-class Named(list[Value]):
+class Named[Value](list[Value]):
     """A list of values to sweep. `names` has each value by its name."""
 
     names: Mapping[str, Value] = {}
@@ -71,7 +70,7 @@ def named(values: Mapping[str, Any] | None = None, /, **more: Any) -> Named[Any]
     return swept
 
 
-def labelled(values: Iterable[Value]) -> dict[Any, Value]:
+def labelled[Value](values: Iterable[Value]) -> dict[Any, Value]:
     """Return swept values by hashable labels that are the same in every process.
 
     Plain values and components are their own labels, so the result is shorter if one of them repeats.
@@ -93,7 +92,9 @@ def labelled(values: Iterable[Value]) -> dict[Any, Value]:
     return by_label
 
 
-def taking_names(make: Callable[..., Value], values: Mapping[str, Any]) -> tuple[Callable[..., Value], dict[str, Any]]:
+def taking_names[Value](
+    make: Callable[..., Value], values: Mapping[str, Any]
+) -> tuple[Callable[..., Value], dict[str, Any]]:
     """Return a factory and the values of its keywords, both with names in place of the values of `named` lists."""
     tables = {keyword: labelled(swept) for keyword, swept in values.items() if isinstance(swept, Named)}
     if not tables:
@@ -107,7 +108,7 @@ def taking_names(make: Callable[..., Value], values: Mapping[str, Any]) -> tuple
     return make_by_names, {**values, **{keyword: [*table] for keyword, table in tables.items()}}
 
 
-def with_names(runs: Mapping[Key, Value]) -> dict[Key, Value]:
+def with_names[Value](runs: Mapping[Key, Value]) -> dict[Key, Value]:
     """Return the runs by equal keys that show a name for each object, and know their former labels."""
     if not all(isinstance(key, Key) for key in runs):
         return dict(runs)
@@ -137,7 +138,7 @@ def names_in(keys: Iterable[object]) -> list[str]:
     return sorted({setting for setting, value in pairs if isinstance(value, Name)})
 
 
-def with_former_labels(runs: Mapping[Key, Value]) -> dict[Key, Value]:
+def with_former_labels[Value](runs: Mapping[Key, Value]) -> dict[Key, Value]:
     """Return the runs of a dict of settings by their keys of dsgd 0.5, which only show the objects' names."""
     relabelled = {}
     for key, run in runs.items():

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import product, starmap
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, diagnose_folder, is_judged_folder, with_unjudged
 from dsgd.ensemble.process_state import filtered_warnings
@@ -61,8 +61,6 @@ if TYPE_CHECKING:
     from dsgd.training.engine.loop import Result
     from dsgd.training.run import Run
 
-Made = TypeVar("Made")
-
 
 class _Usual(str):
     """The band of a figure for which nobody has given one: the confidence interval, unless the seeds are few."""
@@ -74,7 +72,7 @@ USUAL_BAND = _Usual("ci")
 
 
 # With `skip_unsupported: bool`, type checkers would refuse `grid(make, **values)`.
-def grid(
+def grid[Made](
     make: Callable[..., Made], *, skip_unsupported: bool | Any = False, **values: Sequence[Any]
 ) -> dict[Key, Made]:
     """Call a function with every combination of values, to sweep settings that depend on each other.
@@ -122,7 +120,7 @@ def _check_combination(made: object) -> None:
         check_mixing(made)
 
 
-def parts(**grids: Mapping[Key, Made]) -> dict[Key, Made]:
+def parts[Made](**grids: Mapping[Key, Made]) -> dict[Key, Made]:
     """Join the grids of a study whose parts differ in other settings. The keys get the part's name as `part`.
 
     >>> print(*parts(tuning=grid(dict, lr=[0.1, 0.3]), verdict=grid(dict, seed=[7])), sep=", ")
@@ -228,7 +226,7 @@ class Results(Mapping[Key, History]):
     def _rekeyed(self, keys: Mapping[Key, Key], fallback: Results | None = None) -> Results:
         """Return the runs with these new keys for the old ones."""
 
-        def rekeyed(values: Mapping[Key, Made]) -> dict[Key, Made]:
+        def rekeyed[Made](values: Mapping[Key, Made]) -> dict[Key, Made]:
             return {keys[key]: value for key, value in values.items() if key in keys}
 
         results = self._with(rekeyed(self), fallback)

@@ -42,7 +42,7 @@ WITHOUT_GOSSIP: dict[str, Any] = {
 
 def centralized_run(run: Run) -> Run:
     """Return the run as DistributedDataParallel would train it."""
-    changes = WITHOUT_GOSSIP | {"algorithm": Centralized(clip_mean=run.clip_norm), "clip_norm": 0.0}
+    changes: dict[str, Any] = {**WITHOUT_GOSSIP, "algorithm": Centralized(clip_mean=run.clip_norm), "clip_norm": 0.0}
     changes["optimizer"] = _with_algorithms_momentum(run)
     if run.starts == "own":
         changes["starts"] = "mean"

@@ -63,13 +63,13 @@ def related_requests(folder: Path, configs: Iterable[Mapping[str, Any]]) -> tupl
 def _lines(folder: Path) -> Iterator[Line]:
     try:
         texts = rows_of(folder / INDEX / CATALOG)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     types = [*map(type, Line())]
     for text in texts:
         try:
             line = Line(*json.loads(text))
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             continue
         if [*map(type, line)] == types and line.dsgd == SPELLING:
             yield line

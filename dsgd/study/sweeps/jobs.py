@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from dsgd.backends import BackendTraits
 from dsgd.backends.session import reusing_workers
@@ -36,10 +36,8 @@ from dsgd.training.provenance.call_start import one_call
 from dsgd.training.provenance.stored_configs import changed_defaults
 from dsgd.training.run import Run
 
-Outcome = TypeVar("Outcome", covariant=True)
 
-
-class Job(Protocol[Outcome]):
+class Job[Outcome](Protocol):
     """A frozen value with all that decides the results of many runs. `kind` is its row in `KINDS`."""
 
     kind: ClassVar[str]
@@ -85,7 +83,7 @@ class Trainer:
                 (self.kept.folder / name).unlink(missing_ok=True)
 
 
-def execute(
+def execute[Outcome](
     job: Job[Outcome],
     out: str | Path | None,
     execution: Execution,

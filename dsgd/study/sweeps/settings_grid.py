@@ -63,7 +63,7 @@ class SettingsGrid:
     def _value(self, name: str, label: Any) -> Any:
         try:
             return self._swept[name][label]
-        except (KeyError, TypeError):  # a mapping or an array has no hash
+        except KeyError, TypeError:  # a mapping or an array has no hash
             return label
 
     def _derive(self, given: Mapping[str, Any]) -> Run:
@@ -96,7 +96,7 @@ class SettingsGrid:
     def _works(self, settings: Mapping[str, Any]) -> bool:
         try:
             self._derive(settings)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
         return True
 

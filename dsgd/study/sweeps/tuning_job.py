@@ -141,7 +141,8 @@ class TuningJob:
         else:
             return None
         grids = {restore_key(arm): values for arm, values in description["grids"]}
-        return cls(**dict(description, make=make, grids=grids, others=dict(restore_key(description["others"]))))
+        restored: dict[str, Any] = {"make": make, "grids": grids, "others": dict(restore_key(description["others"]))}
+        return cls(**{**description, **restored})
 
     def conduct(self, trainer: Trainer) -> Scored:
         """Train each line's values, then those that the rule asks for. Return their choices, criterion and runs."""
@@ -384,14 +385,14 @@ def is_seed(setting: str) -> bool:
     return setting.endswith("seed")
 
 
-def checked_values(setting: str, given: Iterable[float]) -> list[float]:
+def checked_values(setting: str, given: Iterable[Any]) -> list[float]:
     """Return the values to try in ascending order, as integers only if all are. Raise KnobError for wrong ones."""
     values, is_rate = (
         list(given) if isinstance(given, Iterable) and not isinstance(given, str) else [],
         setting in RATES,
     )
     least = 0 if is_rate else -math.inf
-    if len(values) < 2 or not all(isinstance(one, Real) and least < one < math.inf for one in values):
+    if len(values) < 2 or not all(isinstance(one, Real) and least < float(one) < math.inf for one in values):
         raise bad_value(setting, given, f"a list of two or more {'rates above 0' if is_rate else 'numbers'}")
     if len(set(values)) < len(values):
         raise bad_value(setting, values, "each value once")

@@ -84,7 +84,7 @@ class Rehearsal:
             for step in range(steps):
                 messages, state = self.idle_step(step, algorithm, state)
                 ledger = ledger.after(_repeated(messages, run.gossip.plan(run.when(step)).rounds))
-        except (UserError, BdbQuit):
+        except UserError, BdbQuit:
             raise
         except Exception as error:
             got = (

@@ -45,7 +45,7 @@ def check_single_examples(network: Network, data: DataSet, dtype: str) -> None:
         return
     try:
         together = loss_of([0, -1])
-    except (KnobError, RuntimeError):  # a module may be written for single examples
+    except KnobError, RuntimeError:  # a module may be written for single examples
         return
     if math.isfinite(together) and not math.isclose(alone, together, rel_tol=SAME_LOSS, abs_tol=SAME_LOSS):
         got = f"{name}, whose loss is {alone:.4g} on batches of one example and {together:.4g} on a batch of both"

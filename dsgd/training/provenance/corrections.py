@@ -168,7 +168,7 @@ def data_corrections(run: Run) -> Iterator[str]:
     """Yield the corrections since 0.6.0 that change a run's data."""
     try:
         data = run.task.data.load()
-    except (OSError, ValueError):  # missing data are reported where they are needed
+    except OSError, ValueError:  # missing data are reported where they are needed
         return
     if MATCHED in data.description.notes:
         yield CLASS_NAMES
@@ -201,7 +201,7 @@ def _of_warm_start(run: Run) -> Iterator[str]:
         return
     try:
         file = read_weight_file(Path(run.pretraining.path), verify=False)
-    except (OSError, ValueError):  # the start itself reports it
+    except OSError, ValueError:  # the start itself reports it
         return
     if not file.record.inferred:
         yield f"the saved model is {file.digest()}"

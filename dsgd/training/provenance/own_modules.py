@@ -353,7 +353,7 @@ def _nodes(source: bytes) -> Iterator[ast.AST]:
     """Yield all syntax nodes of a source; none for invalid syntax, which running it will report."""
     try:
         return ast.walk(ast.parse(source))
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return iter(())
 
 

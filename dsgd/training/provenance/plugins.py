@@ -161,7 +161,7 @@ def _run(plugin: Plugin, registers: bool = True) -> ModuleType:
                     register_part(module, plugin.file, option, name, part_name(plugin.file, name))
             else:
                 loader.exec_module(module)
-    except (KeyboardInterrupt, BdbQuit):
+    except KeyboardInterrupt, BdbQuit:
         raise
     except BaseException as error:  # a file may raise something that is no Exception, as sys.exit() does
         del sys.modules[plugin.name]

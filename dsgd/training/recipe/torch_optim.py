@@ -339,7 +339,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
                 for leaf, part in zip(leaves, small.leaves(gradient[0]).values(), strict=True):
                     leaf.grad = part
                 lasting.step()
-        except (KnobError, BdbQuit):
+        except KnobError, BdbQuit:
             raise
         except Exception as error:
             _check_shapes(create, name, layout, str(error))

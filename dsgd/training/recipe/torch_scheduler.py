@@ -208,7 +208,7 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         for _ in ends:
             scheduler.step()
             rates.append(float(group["lr"]))
-    except (KnobError, BdbQuit):
+    except KnobError, BdbQuit:
         raise
     except Exception as error:
         wanted = f"a torch scheduler that takes {len(ends) + 1} steps without looking at a metric"

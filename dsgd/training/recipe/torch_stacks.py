@@ -246,7 +246,7 @@ def _is_unmodified(optimizer: Any) -> bool:
         from torch.optim.optimizer import _global_optimizer_post_hooks, _global_optimizer_pre_hooks
 
         own_hooks = optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks
-    except (ImportError, AttributeError):  # a later torch may rename these
+    except ImportError, AttributeError:  # a later torch may rename these
         return False
     return not (own_hooks or _global_optimizer_pre_hooks or _global_optimizer_post_hooks)
 

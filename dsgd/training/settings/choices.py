@@ -4,11 +4,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import field, fields, is_dataclass
 from functools import lru_cache
 from inspect import Parameter, signature
-from typing import Any, Literal, TypedDict, TypeVar, Unpack
+from typing import Any, Literal, TypedDict, Unpack
 
 from dsgd.training.settings.run_arguments import Settings
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 FULL = "full"
 
@@ -36,7 +34,7 @@ def setting(default: Any, **metadata: Unpack[Setting]) -> Any:
     return field(default=default, metadata=metadata)
 
 
-def completes_settings(function: Function) -> Function:
+def completes_settings[Function: Callable[..., Any]](function: Function) -> Function:
     """List the settings in the signature of a function that ends in `**settings`, so that notebooks complete them."""
     declared = signature(function)
     *options, other_keywords = declared.parameters.values()

@@ -10,17 +10,13 @@ from contextlib import suppress
 from functools import wraps
 from inspect import signature
 from pathlib import PurePath
-from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from dsgd.errors import problems_of
 from dsgd.glossary import closest, rows_for
 from dsgd.introspection.user_frames import ShortTraceback
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 BY_KEYWORD = "Pass each setting by its keyword, such as model=, task= or topology=."
-Method = TypeVar("Method", bound=Callable[..., Any])  # with a ParamSpec, mypy loses the default of a generic result
 
 
 class _Keyword(NamedTuple):
@@ -31,7 +27,7 @@ class _Keyword(NamedTuple):
     note: str = ""
 
 
-def corrects_calls(usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def corrects_calls[**P, T](usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Add the corrected call to a function's errors about its arguments, and shorten those of a user's code.
 
     See `add_call` for `usage`.
@@ -58,7 +54,8 @@ def corrects_calls(usage: str, run: type[Any]) -> Callable[[Callable[P, T]], Cal
     return decorate
 
 
-def hints_calls(instead: str = "") -> Callable[[Method], Method]:
+# With a ParamSpec, mypy loses the default of a generic result.
+def hints_calls[Method: Callable[..., Any]](instead: str = "") -> Callable[[Method], Method]:
     """Give a method's TypeError for wrong arguments a hint: the call to use `instead`, or the corrected one."""
 
     def decorate(method: Method) -> Method:
@@ -268,7 +265,7 @@ def _source(text: str) -> str:
         return f"[{', '.join(map(_source, text.split(',')))}]"
     try:
         ast.literal_eval(text)
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         return text.title() if text in ("true", "false") else repr(text)
     return text
 

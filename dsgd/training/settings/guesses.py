@@ -60,7 +60,7 @@ class Translation:
     ) -> None:
         every = {NESTED.get(name, name): kind.table for name, kind in KINDS.items()} | dict(tables or {})
         # The parameters of each component, by the key that chooses it and by its name.
-        self.components = {
+        self.components: dict[str, dict[str, tuple[str, ...]]] = {
             key: {name: _parameters(key, name, one) for name, one in table.items()} for key, table in every.items()
         } | {key: dict.fromkeys(names, ()) for key, names in CHOICES.items()}
         for key, value in {**(base or {}), **guessed}.items() if plugins else ():

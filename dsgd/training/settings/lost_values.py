@@ -63,7 +63,7 @@ def warn_of_replace(arguments: Mapping[str, Any], run: Any) -> None:
     if stated.keys() != DEFAULTS.keys():
         for key, value in _lost(_values_of(copied.run), stated, run).items():
             sentence = f"{key}: replace() has reset it from {value} to {DEFAULTS[key]}"
-            warnings.warn(f"{sentence}; run.with_settings(...) keeps what you do not name", stacklevel=4)
+            warnings.warn(f"{sentence}; run.with_settings(...) keeps what you do not name", stacklevel=5)
 
 
 def warn_of_overrides(content: Mapping[str, Any], overridden: Mapping[str, Any], run: Any) -> None:

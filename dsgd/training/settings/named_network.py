@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import Field, fields, is_dataclass, replace
 from itertools import product
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -30,7 +30,6 @@ from topologies.node_names import are_indices, names_of, warn_of_numbering
 from topologies.rates import sample
 from topologies.schedules import gossips, topology_of
 
-T = TypeVar("T")
 NODE_LISTS = ("stragglers", "attackers", "absent_in", "present_in")  # parameters that list some nodes
 VALUE_LISTS = (*BY_NODE, *BY_LINK, "probability", "on", "off")  # and those that may list a value for each node
 
@@ -45,7 +44,7 @@ def read_network(given: Any, path: str = "network") -> Any:
     return built(NETWORKS[name], knobs, path, as_given)
 
 
-def on_graph(part: T, graph: Schedule, clients: Sequence[str] | None = None) -> T:
+def on_graph[T](part: T, graph: Schedule, clients: Sequence[str] | None = None) -> T:
     """Return a network or links whose files are matched with the nodes of this graph, and with any new clients."""
     if isinstance(part, Together) and any(table.reads_nodes for table in tables_in(part)):
         return cast("T", replace(part, parts=tuple(on_graph(one, graph, clients) for one in part.parts)))

@@ -116,7 +116,8 @@ def _topology(path: str, **values: Any) -> Topology:
     try:
         if "n" not in values and is_file_name(values["graph"]):
             return Topology.from_file(values["graph"], **{k: v for k, v in values.items() if k != "graph"})
-        return Topology(**({"n": DEFAULT.n} | values))
+        values.setdefault("n", DEFAULT.n)
+        return Topology(**values)
     except REFUSALS as error:
         raise blame_topology(error, path) from None
 

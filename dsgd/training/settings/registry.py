@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, MutableMapping
 from dataclasses import dataclass, fields, is_dataclass
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, get_type_hints
 
 from dsgd.algorithms import ALL_ALGORITHMS, Algorithm
 from dsgd.data import AUGMENTATIONS, PARTITIONS, Augmentation, DataSource, Partition
@@ -25,8 +25,6 @@ from dsgd.training.recipe.pretraining import PRETRAININGS, Pretraining
 from dsgd.training.settings.reserved_names import RESERVED
 from dsgd.training.task import TASKS
 from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, NETWORKS, NetworkProfile, Schedule
-
-Part = TypeVar("Part", bound=Callable[..., Any])
 
 OURS = ("dsgd", "topologies")
 
@@ -83,7 +81,7 @@ def name_of(part: object) -> str:
     return PARTS.get(kind, kind.__name__)
 
 
-def register(kind: str, name: str) -> Callable[[Part], Part]:
+def register[Part: Callable[..., Any]](kind: str, name: str) -> Callable[[Part], Part]:
     """Register a custom component under a name that settings and configuration files can use.
 
     A graph is a function `(n, *, ...)` that returns a networkx graph. A weight rule is a function from such a graph to

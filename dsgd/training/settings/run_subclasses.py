@@ -87,7 +87,7 @@ def _assignments(kind: type[Any]) -> tuple[set[str], set[str]]:
             continue
         steps = [*get_instructions(method)]
         for call, owner, step in zip(steps, steps[1:], steps[2:], strict=False):
-            if owner.argrepr.rpartition(" ")[2] != "self":  # since Python 3.13 one instruction may load two names
+            if owner.argrepr.rpartition(" ")[2] != "self":  # one instruction may load two names
                 continue
             if step.opname == "STORE_ATTR":
                 assigned.add(step.argval)

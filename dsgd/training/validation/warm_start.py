@@ -103,7 +103,7 @@ def warn_of_other_model(run: Run, data: DataSet) -> None:
         return
     try:
         file = read_weight_file(Path(run.pretraining.path), verify=False)
-    except (OSError, ValueError):  # the start itself reports it
+    except OSError, ValueError:  # the start itself reports it
         return
 
     def warn(text: str) -> None:

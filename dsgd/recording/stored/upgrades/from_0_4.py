@@ -177,7 +177,7 @@ def build_without_sizes(build: Callable[[list[int], int], nn.Module]) -> nn.Modu
     """Build a module that ignores the sizes of its data, which dsgd 0.4 did not record; return None for any other."""
     try:
         first, second = build([1], 2), build([2], 3)
-    except (ValueError, RuntimeError, IndexError):
+    except ValueError, RuntimeError, IndexError:
         return None
     return first if layout_of(trained(first)) == layout_of(trained(second)) else None
 

@@ -52,7 +52,7 @@ def doubt_of_clients(evidence: Evidence, graph: Schedule | None, network: Networ
         has_clients = evidence.config["task"]["partition"]["name"] in ("iid", "by_column", "index_lists")
         if not (has_clients and (names_of(graph) or network_files(network))):
             return ""
-    except (KeyError, TypeError, OSError, ValueError):  # a damaged configuration, or a lost graph file
+    except KeyError, TypeError, OSError, ValueError:  # a damaged configuration, or a lost graph file
         return ""
     nodes = read_if_intact(read_node_data, evidence.path)
     return UNKNOWN_CLIENTS if nodes is None or len(nodes.shards) > 1 else ""

@@ -34,7 +34,7 @@ def mixing_run_in(read_run: Callable[..., Run], folder: Path | None) -> Run | No
         run = read_run(names)
         if name_of(run.gossip) not in WITHOUT_RATE:
             run = read_run([*names, "learning_rate"])
-    except (UserError, OSError):
+    except UserError, OSError:
         return None
     if declared(LearningRateTraits, run.learning_rate).in_epochs:  # it would count the default data's epochs
         return None

@@ -35,8 +35,9 @@ def load_preprocessing(folder: Path | None, data_sha256: str, load_run: Callable
         try:
             record = json_in(path)
             if record.pop("data_sha256") == data_sha256:  # another run may have replaced the folder
-                return Preprocessing(**record | {"encoding": Encoding.from_json(record["encoding"])})
-        except (KeyError, TypeError, ValueError):
+                record["encoding"] = Encoding.from_json(record["encoding"])
+                return Preprocessing(**record)
+        except KeyError, TypeError, ValueError:
             remedy = "delete it to compute the preprocessing from the training data"
             raise InputError(f"{path}: got a damaged file; expected the one that dsgd wrote: {remedy}") from None
 

@@ -133,6 +133,6 @@ def gradients_a_step(method: object) -> float:
             above, _, below = term.partition("/")
             factors = (math.prod(float(known.get(word, word)) for word in side.split()) for side in (above, below))
             total += next(factors) / next(factors)
-    except (ValueError, TypeError, ZeroDivisionError):
+    except ValueError, TypeError, ZeroDivisionError:
         return 1.0
     return total if 1 <= total < math.inf else 1.0

@@ -71,4 +71,5 @@ def _start_node(start):
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Node, "__init__", note_and_initialize)
+        patch.setattr(tempfile, "TMP_MAX", 1000)  # Ray numbers a machine's nodes up to it, and Python has 20
         return retry_start(start, lambda: kill_node(nodes[-1]))

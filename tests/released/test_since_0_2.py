@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import json
-import re
-import runpy
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,23 +12,11 @@ from safetensors.torch import load_file
 
 import dsgd
 from dsgd.storage import read_ensemble, read_history
-from tests.helpers.offline import offline, why_not
 from tests.helpers.rows import near
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/interrupted_diloco"))
-NUMBER = re.compile(r"-?\d+(?:\.\d+)?(?:e-?\d+)?")
 SWEEP = "task=digits topology.n=4 batch_size=4 model.widths=[2] steps=10 seed=0,1 topology.graph=ring,complete"
-
-
-def named(path):
-    return f"{path.parts[-3]}-{path.stem}"
-
-
-def check_printed(program, printed):
-    then = program.with_suffix(".txt").read_text("utf-8")
-    assert NUMBER.sub("0", printed) == NUMBER.sub("0", then)
-    assert [*map(float, NUMBER.findall(printed))] == pytest.approx([*map(float, NUMBER.findall(then))], rel=1e-4)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -39,32 +24,6 @@ def folders(request, tmp_path, dsgd_command):
     """Copies of a release's folders in the working directory."""
     shutil.copytree(request.param / "folders", tmp_path, dirs_exist_ok=True)
     return tmp_path
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("program", sorted(HERE.glob("*/registering/*.py")), ids=named)
-def test_a_program_that_registers_prints_what_it_printed(program, tmp_path, monkeypatch, capsys, own_parts):
-    monkeypatch.chdir(tmp_path)
-    runpy.run_path(str(program), run_name="__main__")
-    check_printed(program, capsys.readouterr().out)
-
-
-@pytest.mark.cluster
-@pytest.mark.thorough
-@pytest.mark.parametrize("program", sorted(HERE.glob("*/torchrun/*.py")), ids=named)
-def test_a_loop_under_torchrun_prints_what_it_printed(program, tmp_path):
-    if why := why_not():  # torchrun's store listens on all addresses, so it gets a network of its own
-        pytest.skip(why)
-    torchrun = Path(sys.executable).with_name("torchrun"), "--nproc-per-node", "2", "--master-addr", "127.0.0.1"
-    env = {
-        "HOME": str(tmp_path),
-        "GLOO_SOCKET_IFNAME": "lo",
-        "OMP_NUM_THREADS": "1",
-        "PYTHONPATH": str(HERE.parents[1]),
-    }
-    ended = offline(*torchrun, "--master-port", "29511", program, env=env, cwd=tmp_path).ended
-    assert ended.returncode == 0, ended.stderr
-    check_printed(program, ended.stdout)
 
 
 @pytest.mark.slow

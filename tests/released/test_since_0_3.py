@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import pickle
-import platform
 import shutil
 import sys
 from importlib import import_module

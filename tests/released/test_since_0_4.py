@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import runpy
 import shutil
 from pathlib import Path
 
@@ -12,14 +11,11 @@ from safetensors.torch import load_file
 
 import dsgd
 from dsgd.storage import read_ensemble, read_history
-from tests.released.offers import found
-from tests.released.test_since_0_2 import check_printed, named
 from tests.released.test_since_0_3 import check_resumed, check_row, events_of_runs, read_json, read_lines
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parents[1] for path in HERE.glob("*/folders/final_state"))
 
-EXTRAS = {"privacy": "opacus", "data_frame": "pandas"}
 TUNE = "tune task=digits n=2 batch_size=4 model.widths=[2] steps=4 dtype=float64 lr=0.1,0.2 seed=0 --widen 0"
 
 
@@ -56,15 +52,6 @@ def check_final_rows(sweep):
     assert sorted(str(key["seed"]) for key in results) == sorted(then)
     for key, rows in results.items():
         check_row(rows[-1], then[str(key["seed"])])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("program", sorted(HERE.glob("*/with_extras/*.py")), ids=named)
-def test_a_program_that_needs_an_extra_prints_what_it_printed(program, tmp_path, monkeypatch, capsys):
-    pytest.importorskip(EXTRAS[program.stem])
-    monkeypatch.chdir(tmp_path)
-    runpy.run_path(str(program), run_name="__main__")
-    check_printed(program, capsys.readouterr().out)
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 
 import dsgd
 from benchmarks.diagnosis import Reversals
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.algorithms.traits import is_built_in
 from dsgd.cli.results.sweep_tables import csv_of_runs
 from dsgd.diagnosis import CAN_OSCILLATE, OSCILLATES, ROSE, STALLED, UNJUDGED, diagnose, is_judged, with_unjudged
@@ -84,7 +84,7 @@ def test_a_run_that_the_check_skips_is_marked_only_beside_an_oscillating_one(row
 
 
 def test_every_built_in_algorithm_is_known_to_oscillate_or_not():
-    built_in = {name for name, kind in ALL_ALGORITHMS.items() if is_built_in(kind)}
+    built_in = {name for name, kind in ALGORITHMS.items() if is_built_in(kind)}
     assert built_in ^ {*CAN_OSCILLATE} == {"adapt_then_combine", "ad_psgd"}
 
 

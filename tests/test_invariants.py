@@ -82,7 +82,7 @@ def test_identical_data_keep_the_replicas_equal(small):
 @pytest.mark.slow
 @settings(max_examples=30)
 @given(
-    graph=st.sampled_from(sorted(topologies.ALL_GRAPHS)),
+    graph=st.sampled_from(sorted(topologies.GRAPHS)),
     n=st.sampled_from([4, 8, 16]),
     step=st.integers(0, 50),
     kind=st.sampled_from([Static, Permuted, RandomMatching]),

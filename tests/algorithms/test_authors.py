@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 import torch
 
-from dsgd.algorithms import ALL_ALGORITHMS, MomentumTracking
+from dsgd.algorithms import ALGORITHMS, MomentumTracking
 from tests.helpers.quadratics import end, gradients, quadratic
 
 STEPS = 10
@@ -37,7 +37,7 @@ def test_it_ends_where_the_authors_code_ends(name):
 def test_the_facts_name_published_code_exactly_where_it_is_compared():
     compared = {name.split()[0]: entry["repository"] for name, entry in AUTHORS.items()}
     compared["choco"] = "in the tests of compression"
-    facts = {name: kind.facts.checked for name, kind in ALL_ALGORITHMS.items() if name != "dsgd"}
+    facts = {name: kind.facts.checked for name, kind in ALGORITHMS.items() if name != "dsgd"}
     assert {name for name, checked in facts.items() if checked != "laws"} == set(compared)
     assert all(("torchft" in facts[name]) == ("torchft" in source) for name, source in compared.items())
 

@@ -15,9 +15,9 @@ from dsgd.gossip.strategies import Adaptive, Partial, Phases, Repeated, Until
 from dsgd.training.recipe.optimizers import AdamW, Sgd
 from dsgd.training.validation.fit import check
 from tests.helpers.own_algorithms import Moving
-from topologies import ALL_GRAPHS, OnePeerExponential, RandomMatching, Topology, sums_of
+from topologies import GRAPHS, OnePeerExponential, RandomMatching, Topology, sums_of
 
-UNDIRECTED = [graph for graph in ALL_GRAPHS if not Topology(graph, 16).graph_object().is_directed()]
+UNDIRECTED = [graph for graph in GRAPHS if not Topology(graph, 16).graph_object().is_directed()]
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ def growth(W, steps=2000):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("graph", ALL_GRAPHS)
+@pytest.mark.parametrize("graph", GRAPHS)
 def test_d2_is_refused_exactly_where_replicas_would_drift_apart(small, graph, recwarn):
     run = small(graph, 16, algorithm="d2")
     if (factor := growth(run.topology(0).toarray())) < 1 + 2e-3 and graph in UNDIRECTED:

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from dsgd.algorithms import ALL_ALGORITHMS, StreamingDiloco
+from dsgd.algorithms import ALGORITHMS, StreamingDiloco
 from dsgd.backends.local import LocalBackend
 from dsgd.gossip import Local
 from dsgd.models import Mlp
@@ -19,7 +19,7 @@ from topologies import Periodic, PostLocal, Static, Topology
 
 ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="workers share memory by memfd")
 CPU = torch.device("cpu")
-NAMES = [name for name in ALL_ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
+NAMES = [name for name in ALGORITHMS if name not in ("consensus", "combine_then_adapt", "centralized", "dsgd")]
 GRAPHS = {"relay_sgd": "binary_tree", "d2": "path", "sparse_loco": "complete", "compressed_diloco": "complete"}
 # One algorithm for each kind of message, which workers either send or share in memory.
 SENT = ["gradient_tracking", "relay_sgd", "push_sum", "choco", "sparta", "sparse_loco", "streaming_diloco"]
@@ -70,12 +70,12 @@ def test_every_vector_is_counted_and_statistics_once(small, name):
     plain = replace(plain, topology=run.topology)
     sent = [LocalBackend("cpu").train(one).history[-1]["bytes_sent"] for one in (plain, run)]
     counters = 8 * plain.topology(0).messages * (name in ("relay_sgd", "push_sum"))  # one number beside each sum
-    assert sent[1] - counters == ALL_ALGORITHMS[name].facts.sends * sent[0]
+    assert sent[1] - counters == ALGORITHMS[name].facts.sends * sent[0]
     normalised = [replace(one, model=Mlp((8,), norm="batch")) for one in (plain, run)]
     totals = [LocalBackend("cpu").train(one).history[-1]["bytes_sent"] for one in normalised]
     statistics = 2 * 8 * 8 * plain.topology(0).messages
     counters *= 1 + (name == "push_sum")  # and the weight of its statistics
-    assert totals[1] - statistics - counters == ALL_ALGORITHMS[name].facts.sends * (totals[0] - statistics)
+    assert totals[1] - statistics - counters == ALGORITHMS[name].facts.sends * (totals[0] - statistics)
 
 
 @pytest.mark.parametrize("name", ["exact_diffusion", "gradient_tracking"])

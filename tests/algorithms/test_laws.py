@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from dsgd.algorithms import ALL_ALGORITHMS, MomentumTracking, QgDsgdm
+from dsgd.algorithms import ALGORITHMS, MomentumTracking, QgDsgdm
 from dsgd.gossip import Local
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import Sgd
@@ -39,7 +39,7 @@ def away(run, steps):
 
 
 def test_the_registry_calls_these_algorithms_exact_and_no_others():
-    assert {name for name, kind in ALL_ALGORITHMS.items() if name != "dsgd" and kind.facts.exact} == EXACT.keys()
+    assert {name for name, kind in ALGORITHMS.items() if name != "dsgd" and kind.facts.exact} == EXACT.keys()
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from dsgd.backends import BACKENDS
 from dsgd.config import ConfigError, parse
 from dsgd.training.run import TWINS, Run
 from dsgd.training.settings.parts import TABLES
-from topologies import ALL_GRAPHS, ALL_SCHEDULES
+from topologies import GRAPHS, SCHEDULES
 
 
 def problems_or_run(config):
@@ -46,7 +46,7 @@ KNOBS = (
     "samples",
     "p",
 )
-NAMES = sorted({name for table in (*TABLES.values(), ALL_GRAPHS, ALL_SCHEDULES, TWINS, BACKENDS) for name in table})
+NAMES = sorted({name for table in (*TABLES.values(), GRAPHS, SCHEDULES, TWINS, BACKENDS) for name in table})
 ATOMS = (
     st.none()
     | st.booleans()

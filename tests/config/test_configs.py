@@ -11,7 +11,7 @@ from dsgd.config import ConfigError, load, parse, read, resolved
 from dsgd.config.overrides import with_overrides
 from dsgd.data import PARTITIONS, Digits, Dirichlet, EmergingClasses, HeldOut, InputNoise, LabelNoise, LongTail, Text
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Repeated, Until
-from dsgd.gradients import ALL_GRADIENTS, GRADIENTS, SOURCES
+from dsgd.gradients import GRADIENTS, SOURCES
 from dsgd.gradients.covariance import Stationary
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import METRICS, Accuracy, Consensus, Drift, Equivalence, Perplexity, Uncertainty
@@ -24,9 +24,9 @@ from dsgd.training.run import TWINS, Run
 from dsgd.training.settings.parts import TABLES
 from dsgd.training.task import TASKS, Task
 from topologies import (
-    ALL_GRAPHS,
-    ALL_SCHEDULES,
-    ALL_WEIGHTS,
+    GRAPHS,
+    SCHEDULES,
+    WEIGHTS,
     OnePeerExponential,
     Periodic,
     Permuted,
@@ -65,9 +65,9 @@ def every_row():
     yield from ({"task": "digits", "metrics": [name]} for name in METRICS)
     yield from ({"task": "digits", "backend": name} for name in BACKENDS)
     yield from ({"task": {"name": "digits", "partition": name}} for name in complete(PARTITIONS))
-    yield from ({"task": "digits", "topology": {"graph": name, "n": 16}} for name in ALL_GRAPHS)
-    yield from ({"task": "digits", "topology": {"weights": name}} for name in ALL_WEIGHTS)
-    yield from ({"task": "digits", "topology": {"schedule": s}} for s in complete(ALL_SCHEDULES))
+    yield from ({"task": "digits", "topology": {"graph": name, "n": 16}} for name in GRAPHS)
+    yield from ({"task": "digits", "topology": {"weights": name}} for name in WEIGHTS)
+    yield from ({"task": "digits", "topology": {"schedule": s}} for s in complete(SCHEDULES))
     sources = complete(SOURCES)
     yield from ({"task": "digits", "gradient": {"name": "weight_diversity", "source": name}} for name in sources)
 
@@ -126,7 +126,7 @@ def test_every_type_of_part_has_its_table():
         TASKS,
         PARTITIONS,
         MODELS,
-        ALL_GRADIENTS,
+        GRADIENTS,
         SOURCES,
         OPTIMIZERS,
         LEARNING_RATES,

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Partial
 from dsgd.study.equivalence.assumptions import broken
@@ -144,7 +144,7 @@ def test_broken_assumptions_are_named(small, settings, names):
     assert "(relu)" in broken(small(**settings), "relu")["kinks"]
 
 
-@pytest.mark.parametrize("name", ALL_ALGORITHMS)
+@pytest.mark.parametrize("name", ALGORITHMS)
 def test_every_algorithm_but_the_plain_orders_has_memory(small, name):
     plain = name in ("consensus", "adapt_then_combine", "combine_then_adapt", "centralized", "dsgd", "sparta")
     plain |= name == "overlapped_gossip"  # its mean takes the mean update

@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS, Centralized
+from dsgd.algorithms import ALGORITHMS, Centralized
 from dsgd.errors import KnobError
 from dsgd.metrics import Accuracy
 from dsgd.study.equivalence.plan import Plan, plans_of
@@ -79,7 +79,7 @@ def test_a_factor_multiplies_every_learning_rate_of_any_schedule(small, rate, sc
 
 
 def test_every_algorithm_with_twins_has_a_rival(small):
-    for name in ALL_ALGORITHMS.keys() - {"ad_psgd"}:
+    for name in ALGORITHMS.keys() - {"ad_psgd"}:
         assert centralized_run(small("path", **fitting(name))).algorithm == "centralized"
 
 

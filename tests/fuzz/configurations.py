@@ -11,11 +11,11 @@ from typing import Literal, get_args, get_origin, get_type_hints
 
 import yaml
 
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.backends import BACKENDS
 from dsgd.data import AUGMENTATIONS, PARTITIONS
 from dsgd.gossip.strategies import GOSSIPS
-from dsgd.gradients import ALL_GRADIENTS
+from dsgd.gradients import GRADIENTS
 from dsgd.metrics import METRICS
 from dsgd.models import MODELS
 from dsgd.training.recipe.learning_rates import LEARNING_RATES
@@ -26,18 +26,12 @@ from dsgd.training.run import TWINS
 from dsgd.training.settings import parts
 from dsgd.training.task import TASKS
 from tests.fuzz import hostile
-from topologies import ALL_GRAPHS, ALL_SCHEDULES, ALL_WEIGHTS, knobs_of
+from topologies import GRAPHS, SCHEDULES, WEIGHTS, knobs_of
 
 SIZES = (1, 2, 3, 4, 4, 4, 5, 8, 8, 9, 12, 16)
 SHARES = (0, 0.01, 0.05, 0.1, 0.1, 0.3, 0.5, 0.9, 1, 1.0, 2.0)
-TABLES = (TASKS, PARTITIONS, MODELS, ALL_GRADIENTS, OPTIMIZERS, LEARNING_RATES, METRICS, GOSSIPS, LOSSES, PRETRAININGS)
-WORDS = sorted(
-    {
-        name
-        for table in (*TABLES, TWINS, ALL_ALGORITHMS, ALL_GRAPHS, ALL_WEIGHTS, ALL_SCHEDULES, BACKENDS)
-        for name in table
-    }
-)
+TABLES = (TASKS, PARTITIONS, MODELS, GRADIENTS, OPTIMIZERS, LEARNING_RATES, METRICS, GOSSIPS, LOSSES, PRETRAININGS)
+WORDS = sorted({name for table in (*TABLES, TWINS, ALGORITHMS, GRAPHS, WEIGHTS, SCHEDULES, BACKENDS) for name in table})
 STRINGS = (
     *("tanh", "relu", "gelu", "none", "layer", "batch", "group", "uniform", "he", "lecun", "global", "weights", "all"),
     *("previous", "random", "eigenvectors", "replicas", "prose", "sea_drift", "frozen", "usam", "same", "own", "full"),
@@ -149,8 +143,8 @@ class Maker:
             config["batch_size"] = "full"
         makers = {
             "topology": (0.9, self.topology),
-            "algorithm": (0.3, lambda: self.random.choice(list(ALL_ALGORITHMS))),
-            "gradient": (0.5, lambda: self.part(ALL_GRADIENTS)),
+            "algorithm": (0.3, lambda: self.random.choice(list(ALGORITHMS))),
+            "gradient": (0.5, lambda: self.part(GRADIENTS)),
             "optimizer": (0.3, lambda: self.part(OPTIMIZERS)),
             "learning_rate": (0.35, lambda: self.part(LEARNING_RATES)),
             "gossip": (0.2, lambda: self.part(GOSSIPS)),
@@ -193,25 +187,25 @@ class Maker:
         return self.random.choice(FITTING.get(_name(task), MODELS_OF_IMAGES))
 
     def topology(self):
-        graph = self.random.choice(list(ALL_GRAPHS))
+        graph = self.random.choice(list(GRAPHS))
         if self.chance(0.1):
             return graph
         topology = {"graph": graph, "n": self.random.choice(SIZES)}
         if self.chance(0.3) and knobs_of(graph):
             topology["graph"] = {"name": graph} | {knob: self.random.choice(SHARES) for knob in knobs_of(graph)}
         if self.chance(0.25):
-            topology["weights"] = self.random.choice(list(ALL_WEIGHTS))
+            topology["weights"] = self.random.choice(list(WEIGHTS))
         if self.chance(0.3):
             topology["schedule"] = self.schedule(2)
         if self.chance(0.1):
             topology["allow_disconnected"] = self.chance(0.5)
-        own_graph = {"random_matching", *(name for name in ALL_SCHEDULES if "n" in _fields(name))}
+        own_graph = {"random_matching", *(name for name in SCHEDULES if "n" in _fields(name))}
         if self.chance(0.95) and not own_graph.isdisjoint(_words(topology)):
             topology = {key: topology[key] for key in ("n", "schedule")}
         return topology
 
     def schedule(self, depth):
-        name = self.random.choice(list(ALL_SCHEDULES))
+        name = self.random.choice(list(SCHEDULES))
         if name not in ("periodic", "post_local"):
             return name if self.chance(0.5) else {"name": name, **({"seed": 3} if "seed" in _fields(name) else {})}
         inner = self.schedule(depth - 1) if depth else "static"
@@ -266,7 +260,7 @@ def _words(value):
 
 
 def _fields(schedule):
-    return tuple(f.name for f in fields(ALL_SCHEDULES[schedule]))
+    return tuple(f.name for f in fields(SCHEDULES[schedule]))
 
 
 def broken(config, random):

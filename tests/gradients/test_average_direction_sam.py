@@ -302,7 +302,7 @@ COMPLETE = "topology.graph=complete algorithm="
         f"{COMPLETE}streaming_diloco local_steps=2",
         *(
             COMPLETE + name
-            for name in dsgd.algorithms.ALL_ALGORITHMS
+            for name in dsgd.algorithms.ALGORITHMS
             if name not in ("relay_sgd", "noloco", "streaming_diloco", "ad_psgd")
         ),
     ],

@@ -1,12 +1,12 @@
 """Algorithms for tests that combine them with everything else."""
 
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.gradients import GRADIENTS, AverageDirectionSam
 from topologies import Static, Topology
 
 # Any graph, schedule and optimizer suits these. tests/algorithms has the others, with the workers and batches of each.
 ANYWHERE = ["consensus", "adapt_then_combine", "combine_then_adapt", "centralized", "gradient_tracking"]
-assert {*ANYWHERE} < {*ALL_ALGORITHMS}
+assert {*ANYWHERE} < {*ALGORITHMS}
 
 
 OWN_NEEDS = {"streaming_diloco": {"local_steps": 2}, "sparse_loco": {"topology": Static(Topology("complete", 4))}}

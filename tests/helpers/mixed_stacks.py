@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.algorithms.traits import is_built_in, traits_of
 from dsgd.backends.local import LocalBackend
 from dsgd.data import Digits, Regression
@@ -100,7 +100,7 @@ def cnn():
     )
 
 
-ALGORITHMS = [name for name, kind in ALL_ALGORITHMS.items() if traits_of(kind).lr_by_row]
+ALGORITHMS = [name for name, kind in ALGORITHMS.items() if traits_of(kind).lr_by_row]
 STACKED_OPTIMIZERS = [name for name, kind in OPTIMIZERS.items() if getattr(kind, "lr_by_row", False)]
 HEAVY_BALL = {"name": "sgd", "momentum": 0.9, "nesterov": True, "weight_decay": 0.01}
 SMALL_SHARDS = {"task": DIGITS | {"partition": {"name": "dirichlet", "alpha": 1.0}}, "batch_size": 16}
@@ -177,5 +177,5 @@ def accepted(name):
     """Return the optimizers that stack, and that a case takes."""
     if "optimizer" in CASES[name]:
         return [CASES[name]["optimizer"]]
-    needed = traits_of(ALL_ALGORITHMS[name]()).needs.optimizer if name in ALGORITHMS else "any"
+    needed = traits_of(ALGORITHMS[name]()).needs.optimizer if name in ALGORITHMS else "any"
     return {"any": [HEAVY_BALL, *STACKED_OPTIMIZERS], "sgd": [HEAVY_BALL, "sgd"]}.get(needed, ["sgd"])

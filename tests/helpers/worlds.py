@@ -29,7 +29,7 @@ def world_after(run, steps):
 def kept(folder, run, *steps):
     """Checkpoints of a run's worlds after so many steps, which are those at the start but for the count."""
     start = world_after(run, 0)
-    known = origin(run) | {"config": Evidence(folder).config_digests(run)[0]}
+    known = origin(run) | {"config": Evidence(folder).config_digests()[0]}
     return [save(folder, replace(start, step=step), known, 1.5) for step in steps]
 
 

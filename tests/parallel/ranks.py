@@ -14,7 +14,7 @@ from safetensors.torch import load_file
 from torch import nn
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.data import Digits, Shards
 from dsgd.errors import UserError
 from dsgd.gossip.compression import Qsgd, RandomK, Sign, Uncompressed
@@ -65,7 +65,7 @@ CASES = {
     },
     **{
         f"{name}, local steps": {"algorithm": name, "topology": GRAPH.get(name, {}), "local_steps": 3}
-        for name in ALL_ALGORITHMS.keys() - {"ad_psgd", "centralized", "dsgd", "streaming_diloco"}
+        for name in ALGORITHMS.keys() - {"ad_psgd", "centralized", "dsgd", "streaming_diloco"}
     },
     "streaming_diloco": {  # a fragment is in flight at the checkpoint
         "algorithm": {"name": "streaming_diloco", "fragments": 3, "delay": 1, "keep": 0.5},

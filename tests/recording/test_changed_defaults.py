@@ -22,7 +22,7 @@ from dsgd.training.provenance.stored_configs import changed_defaults, completed
 from dsgd.training.settings.registry import KINDS
 from dsgd.training.spec import RunSpec
 from tests.helpers.rows import near
-from topologies import ALL_GRAPHS
+from topologies import GRAPHS
 
 RELEASES = sorted((Path(__file__).parents[1] / "released").glob("*/folders"))
 NEW = {
@@ -219,7 +219,7 @@ def test_a_setting_that_was_named_then_or_is_named_now_is_a_difference(then, now
 def test_a_graph_keeps_the_parameter_that_its_configuration_omits(change, monkeypatch):
     train = partial(dsgd.train, **TINY | {"n": 6}, topology="random_regular", resume=True)
     first = train(out="first")
-    monkeypatch.setitem(ALL_GRAPHS["random_regular"].__kwdefaults__, "degree", 3)
+    monkeypatch.setitem(GRAPHS["random_regular"].__kwdefaults__, "degree", 3)
     change({})
     train(out="second")
     assert train(out="first").history == first.history

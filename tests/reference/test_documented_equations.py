@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch.nn.utils import parameters_to_vector
 
-from dsgd.algorithms import ALL_ALGORITHMS, DSgd, Sparta
+from dsgd.algorithms import ALGORITHMS, DSgd, Sparta
 from dsgd.algorithms.traits import is_built_in
 from dsgd.training.validation.fit import sampler_of
 from tests.reference import equations as eq
@@ -94,7 +94,7 @@ def mlp_gradient(x, y, w):
 
 
 def parameters_of(algorithm):
-    parameters = {field.name: field.default for field in fields(ALL_ALGORITHMS[algorithm.part])}
+    parameters = {field.name: field.default for field in fields(ALGORITHMS[algorithm.part])}
     parameters |= DEFAULTS.get(algorithm.part, {}) | algorithm.knobs
     if compressor := algorithm.knobs.get("compressor"):
         parameters["compressor"] = partial(COMPRESSORS[compressor.part], **compressor.knobs)
@@ -160,7 +160,7 @@ def is_noticed(equations, algorithm, local):
 
 
 def test_every_built_in_algorithm_has_equations_and_a_case():
-    names = {name for name, kind in ALL_ALGORITHMS.items() if is_built_in(kind) and kind is not DSgd}
+    names = {name for name, kind in ALGORITHMS.items() if is_built_in(kind) and kind is not DSgd}
     assert names == set(EQUATIONS), "write the equations into the class's docstring, and run make reference"
     assert names == {algorithm.part for algorithm in SIMULATED}
 

@@ -17,7 +17,7 @@ from dsgd.reports.comparison import comparison
 from dsgd.reports.graphs import Marks, draw_graph
 from dsgd.reports.roster import Roster, listed
 from dsgd.reports.run import render, replicas_table, run_report
-from topologies import ALL_SCHEDULES, Periodic, Static, Topology
+from topologies import SCHEDULES, Periodic, Static, Topology
 
 # Node 1 is away between two measurements, 2 in the step before the second, and 4 leaves for good.
 RUN = {
@@ -131,7 +131,7 @@ def test_an_arrow_points_to_the_replica_that_hears(tmp_path):
     ],
 )
 def test_a_changing_graph_says_which_steps_it_shows(drawn, name, one_way, caption):
-    network.network(Periodic(Periodic(ALL_SCHEDULES[name](8), 2), 3), {})
+    network.network(Periodic(Periodic(SCHEDULES[name](8), 2), 3), {})
     ((graph, title, said, _),) = drawn
     assert (title, caption in said) == (f"Graph: {name}, n = 8", True)
     assert graph.number_of_edges() >= 8

@@ -26,7 +26,7 @@ from tests.gossip.test_strategies import EXAMPLES
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.matrices import in_turn
 from topologies import (
-    ALL_SCHEDULES,
+    SCHEDULES,
     BaseK,
     EpidemicLocal,
     EpidemicOracle,
@@ -91,7 +91,7 @@ def stopped_at(run, folder, step):
 
 
 def test_every_schedule_is_here():
-    assert OF_EACH_KIND.keys() == ALL_SCHEDULES.keys()
+    assert OF_EACH_KIND.keys() == SCHEDULES.keys()
 
 
 @pytest.mark.slow

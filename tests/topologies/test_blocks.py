@@ -11,7 +11,7 @@ from scipy.sparse import csr_array
 
 from tests.helpers.matrices import in_turn
 from topologies import (
-    ALL_GRAPHS,
+    GRAPHS,
     Dense,
     Identity,
     KnobError,
@@ -64,7 +64,7 @@ def shuffled(W, seed=0):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("graph", "parts"), in_turn(ALL_GRAPHS, [1, 2, 3, 4, 5]))
+@pytest.mark.parametrize(("graph", "parts"), in_turn(GRAPHS, [1, 2, 3, 4, 5]))
 def test_laws_of_blocks(graph, parts):
     for W in (Topology(graph, 16).matrix(), shuffled(Topology(graph, 16).matrix())):
         parted = check(W, 16, parts)

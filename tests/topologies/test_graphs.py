@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from topologies import ALL_GRAPHS, KnobError, build_graph, knobs_of
+from topologies import GRAPHS, KnobError, build_graph, knobs_of
 
 RANDOM = ["random_regular", "erdos_renyi", "watts_strogatz", "random_geometric"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ALL_GRAPHS)
+@pytest.mark.parametrize("name", GRAPHS)
 @given(n=st.integers(-2, 40), seed=st.integers(0, 5))
 @settings(max_examples=30, deadline=None)
 def test_a_graph_has_n_nodes_or_names_an_n_that_it_can_have(name, n, seed):

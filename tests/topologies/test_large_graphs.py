@@ -12,7 +12,7 @@ from scipy.sparse import csr_array, eye_array
 from scipy.sparse.linalg import eigs
 
 from topologies import (
-    ALL_WEIGHTS,
+    WEIGHTS,
     Permutation,
     RandomMatching,
     Topology,
@@ -93,13 +93,13 @@ def test_gap_in_closed_form(graph, n, gap):
     ],
 )
 def test_sparse_and_dense_agree(graph):
-    W = ALL_WEIGHTS["auto"](build_graph(graph, 700, seed=5))
+    W = WEIGHTS["auto"](build_graph(graph, 700, seed=5))
     assert sparse_slem(W) == pytest.approx(dense_slem(W.toarray()), abs=1e-11)
 
 
 @pytest.mark.slow
 def test_sparse_and_dense_agree_on_directed_graphs():
-    circulant = ALL_WEIGHTS["auto"](build_graph("exponential", 400))
+    circulant = WEIGHTS["auto"](build_graph("exponential", 400))
     assert sparse_slem(circulant) == pytest.approx(dense_slem(circulant.toarray()), abs=1e-11)
     rng = np.random.default_rng(0)
     mixed = sum(Permutation(rng.permutation(400)).sparse() for _ in range(3)) / 3
@@ -112,7 +112,7 @@ def test_two_expanders_joined_by_one_edge():
     halves = [nx.random_regular_graph(4, 600, seed=seed) for seed in (1, 2)]
     graph = nx.disjoint_union(*halves)
     graph.add_edge(0, 600)
-    W = ALL_WEIGHTS["auto"](graph)
+    W = WEIGHTS["auto"](graph)
     gap = spectral_gap(W)
     assert gap < 1e-3
     assert gap == pytest.approx(1 - dense_slem(W.toarray()), rel=1e-9)
@@ -121,7 +121,7 @@ def test_two_expanders_joined_by_one_edge():
 def test_the_negative_end_of_the_spectrum_counts():
     """A ring with little weight on oneself: the eigenvalue nearest -1 is the slow one."""
     n, own = 1001, 1e-7
-    neighbours = (ALL_WEIGHTS["auto"](build_graph("ring", n)) * 3 - eye_array(n)) / 2
+    neighbours = (WEIGHTS["auto"](build_graph("ring", n)) * 3 - eye_array(n)) / 2
     W = csr_array((1 - own) * neighbours + own * eye_array(n))
     slowest = own + (1 - own) * math.cos(math.pi * (n - 1) / n)
     assert most_negative_eigenvalue(W) == pytest.approx(slowest, abs=1e-12)
@@ -129,7 +129,7 @@ def test_the_negative_end_of_the_spectrum_counts():
 
 
 def test_a_large_bipartite_ring_without_self_weights_never_mixes():
-    neighbours = (ALL_WEIGHTS["auto"](build_graph("ring", 1000)) * 3 - eye_array(1000)) / 2
+    neighbours = (WEIGHTS["auto"](build_graph("ring", 1000)) * 3 - eye_array(1000)) / 2
     neighbours.eliminate_zeros()
     assert slem(neighbours) == 1
 
@@ -145,7 +145,7 @@ def test_an_expander_of_20_000_nodes_is_never_factorised(cost):
 
 
 def test_a_large_disconnected_graph_has_no_gap():
-    assert slem(ALL_WEIGHTS["auto"](nx.disjoint_union(nx.cycle_graph(800), nx.cycle_graph(900)))) == 1
+    assert slem(WEIGHTS["auto"](nx.disjoint_union(nx.cycle_graph(800), nx.cycle_graph(900)))) == 1
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from topologies import (
-    ALL_SCHEDULES,
+    SCHEDULES,
     BaseK,
     Dense,
     EpidemicLocal,
@@ -62,7 +62,7 @@ EXAMPLES = [
 
 
 def test_every_schedule_of_the_table_is_tested():
-    assert {type(schedule) for schedule in EXAMPLES} == set(ALL_SCHEDULES.values())
+    assert {type(schedule) for schedule in EXAMPLES} == set(SCHEDULES.values())
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from scipy.linalg import solve_discrete_lyapunov
 from scipy.sparse import coo_array, csr_array
 
 from topologies import (
-    ALL_WEIGHTS,
+    WEIGHTS,
     Dense,
     Identity,
     Mean,
@@ -288,7 +288,7 @@ def test_facts_of_a_graph_and_a_matrix():
     graph = build_graph("ring", 8)
     assert facts(graph)["weights"] == "metropolis_hastings"
     assert facts(graph) == facts(Topology("ring", 8))
-    lazy = facts(graph, ALL_WEIGHTS["lazy"](graph))
+    lazy = facts(graph, WEIGHTS["lazy"](graph))
     assert lazy["weights"] == "given"
     assert lazy["slem"] == pytest.approx((1 + slem(np.array(RING8))) / 2)
 

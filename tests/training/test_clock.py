@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.ledger import Ledger, Message
 from dsgd.errors import KnobError
@@ -158,11 +158,7 @@ FITTING = {
     "streaming_diloco": {"local_steps": 4},
 }
 SETTINGS = [
-    *(
-        {"algorithm": name, "local_steps": 2} | FITTING.get(name, {})
-        for name in ALL_ALGORITHMS
-        if name != "centralized"
-    ),
+    *({"algorithm": name, "local_steps": 2} | FITTING.get(name, {}) for name in ALGORITHMS if name != "centralized"),
     {"algorithm": "centralized", "model": Mlp((8,), norm="batch")},
     {"algorithm": "extra", "steps": 101, "measure_every": 20},
     {"model": Mlp((8,), norm="batch"), "optimizer": "adamw", "optimizer_state": "average"},

@@ -18,7 +18,7 @@ from dsgd.errors import UserError
 from dsgd.storage.safe_yaml import read_text, to_text
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.validation.fit import check_mixing
-from topologies import ALL_WEIGHTS, Explicit, Topology, facts
+from topologies import WEIGHTS, Explicit, Topology, facts
 from topologies.node_names import names_of
 from topologies.weights import auto, edge_weights, lazy
 
@@ -40,7 +40,7 @@ GRAPHS = {
 }
 SCHEDULES = ["static", "permuted", "random_matching", {"name": "periodic", "every": 2}]
 SCHEDULES += [{"name": "post_local", "every": 2, "start": 1, "inner": "permuted"}]
-RULES = [pytest.param(rule, marks=[pytest.mark.thorough] * (rule in ("fdla", "fmmc"))) for rule in ALL_WEIGHTS]
+RULES = [pytest.param(rule, marks=[pytest.mark.thorough] * (rule in ("fdla", "fmmc"))) for rule in WEIGHTS]
 SMALL = {"model": "linear", "steps": 2, "batch_size": 4}
 
 
@@ -71,7 +71,7 @@ def stored(run):
 @pytest.mark.parametrize("rule", [*RULES, "custom", "w.npy"])
 @pytest.mark.parametrize("name", ["named", *(pytest.param(name, marks=pytest.mark.thorough) for name in [*GRAPHS][1:])])
 def test_a_graph_has_the_matrices_and_names_of_its_file(name, rule, monkeypatch):
-    monkeypatch.setitem(ALL_WEIGHTS, "custom", lambda graph: (auto(graph) + np.eye(4)) / 2)
+    monkeypatch.setitem(WEIGHTS, "custom", lambda graph: (auto(graph) + np.eye(4)) / 2)
     np.save("w.npy", edge_weights(GRAPHS[name]).toarray())
     nx.write_graphml(GRAPHS[name], "g.graphml")
     graph = shuffled(GRAPHS[name])

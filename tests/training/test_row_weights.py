@@ -20,7 +20,7 @@ from dsgd.errors import UserError
 from dsgd.parallel.gossip import _run
 from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.validation.fit import check, check_mixing
-from topologies import ALL_WEIGHTS, Explicit, Permuted, Topology, facts, stationary_consensus
+from topologies import WEIGHTS, Explicit, Permuted, Topology, facts, stationary_consensus
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*only row-stochastic")
 
@@ -176,7 +176,7 @@ def test_what_needs_more_is_refused(settings, said):
 def test_a_rounded_matrix_gets_exact_rows_and_one_warning(source, tmp_path, monkeypatch):
     W = by_rows(PATH)
     np.savetxt(tmp_path / "w.csv", W, fmt="%.4f", delimiter=",")
-    monkeypatch.setitem(ALL_WEIGHTS.maps[0], "shard_size", lambda graph: W)  # a plug-in may have had that name first
+    monkeypatch.setitem(WEIGHTS.maps[0], "shard_size", lambda graph: W)  # a plug-in may have had that name first
     weights = str(tmp_path / "w.csv") if source == "file" else "shard_size"
     run = Run(topology=W.astype(np.float32) if source == "array" else Topology("path", 3, weights))
     np.testing.assert_allclose(run.topology(0).toarray(), W, rtol=0, atol=1e-15)
@@ -203,7 +203,7 @@ def test_a_script_with_its_own_data_cannot_use_size_weights():
 
 
 def test_the_complete_graph_says_that_it_calls_no_custom_rule(monkeypatch):
-    monkeypatch.setitem(ALL_WEIGHTS, "custom", lambda graph: by_rows(PATH))
+    monkeypatch.setitem(WEIGHTS, "custom", lambda graph: by_rows(PATH))
     with pytest.warns(UserWarning, match="does not call the rule custom"):
         check_mixing(Run(topology=Topology("complete", 3, "custom")))
 

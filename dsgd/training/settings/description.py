@@ -7,7 +7,7 @@ from dataclasses import MISSING, asdict, fields, is_dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd.algorithms import ALL_ALGORITHMS
+from dsgd.algorithms import ALGORITHMS
 from dsgd.declarations import declared
 from dsgd.storage.first_defaults import FIRST_DEFAULTS
 from dsgd.training.recipe.learning_rates import WARMUP_PARAMETERS, Warmup
@@ -19,7 +19,7 @@ from dsgd.training.settings.parts import default_of
 from dsgd.training.settings.registry import PARTS
 from dsgd.training.settings.traits import FileTraits
 from dsgd.training.settings.twins import twin_name
-from topologies import ALL_GRAPHS, Explicit, Periodic, PostLocal, Topology, knobs_of
+from topologies import GRAPHS, Explicit, Periodic, PostLocal, Topology, knobs_of
 from topologies.custom_graph import CustomGraph
 from topologies.schedules import topology_of
 
@@ -34,8 +34,8 @@ def describe_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     }
     config |= {name: describe(value) for name, value in settings.items() if name not in config}
     config["twins"] = [(describe(t) if is_dataclass(t) else {}) | {"name": twin_name(t)} for t in settings["twins"]]
-    if isinstance(name := config["algorithm"], str) and name in ALL_ALGORITHMS:
-        parameters = parameter_defaults(ALL_ALGORITHMS[name])
+    if isinstance(name := config["algorithm"], str) and name in ALGORITHMS:
+        parameters = parameter_defaults(ALGORITHMS[name])
         if _changed(f"algorithm.{name}", parameters):  # a stored name alone stands for the first defaults
             config["algorithm"] = {"name": name, **parameters}
     return config
@@ -49,7 +49,7 @@ def parameter_defaults(kind: type[Any]) -> dict[str, Any]:
 
 def changed_knobs(graph: Any) -> dict[str, Any]:
     """Return the defaults of a graph's parameters that a configuration must spell out, since they have changed."""
-    return _changed(f"graph.{graph}", knobs_of(graph)) if graph in ALL_GRAPHS else {}
+    return _changed(f"graph.{graph}", knobs_of(graph)) if graph in GRAPHS else {}
 
 
 def _changed(component: str, defaults: Mapping[str, Any]) -> dict[str, Any]:

@@ -35,7 +35,7 @@ class Reversals:
     """A callback for a run with `snapshot_every=1` that keeps the honest replicas' deviations in the last steps."""
 
     def __init__(self, run: dsgd.Run) -> None:
-        self.first, self.attackers = run.steps - LAST_STEPS, run.attacking_nodes
+        self.first, self.attackers = run.steps - LAST_STEPS, run.attackers
         self.deviations: list[torch.Tensor] = []
 
     def snapshotted(self, step: int, params: Mapping[str, torch.Tensor]) -> None:

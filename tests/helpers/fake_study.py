@@ -43,7 +43,7 @@ class FakeRun:
     def files(self):
         return ()
 
-    inputs, network, attacking_nodes = files, None, ()
+    inputs, network, attackers = files, None, ()
 
 
 class Trainer:

@@ -30,7 +30,7 @@ def has_random_steps(run: Run) -> bool:
     """Return False if the run's settings leave nothing to chance, once its problem, graph and start are drawn."""
     if run.batch_size != FULL or run.gradient_noise or type(run.gradient) not in (Plain, Sam, Usam):
         return True
-    if not isinstance(run.links, Reliable) or run.attacking_nodes or run.steps_by_events:
+    if not isinstance(run.links, Reliable) or run.attackers or run.steps_by_events:
         return True
     return pauses(run.topology)[1].period is None or _sends_at_random(run.scheme)
 

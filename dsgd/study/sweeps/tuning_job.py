@@ -35,7 +35,6 @@ from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, without_test_columns
 from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
-from dsgd.training.settings.run_fields import stopping_rule
 from dsgd.training.settings.task_defaults import text_file_of
 from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.fit import check as check_run
@@ -222,7 +221,7 @@ class TuningJob:
         """
         if not (self.maximize or self.minimize):
             run = self.make(**dict(next(iter(found)).settings))
-            if run.keep_best or stopping_rule(run):
+            if run.keep_best or run.early_stopping:
                 yield (
                     f"{self.setting}: tuning ignores keep_best and early_stopping, and scores the model of the last "
                     "step; to score the best step, minimize best.validation_loss_mean_model"
@@ -300,7 +299,7 @@ class TuningJob:
             raise KnobError("make", f"got a result of type {type(run).__name__}; expected a dsgd.Run")
         data = self._data_of(run)
         changes: dict[str, Any] = {"task": replace(run.task, data=data), "snapshot_every": 0, "keep_best": ""}
-        changes |= {"early_stopping": None} if stopping_rule(run) else {}  # other data and metrics may lack its column
+        changes |= {"early_stopping": None} if run.early_stopping else {}  # other data and metrics may lack its column
         if self.validation == 0:
             changes["metrics"] = tuple(metric for metric in run.metrics if not isinstance(metric, TEST_METRICS))
         if self.maximize or self.minimize:

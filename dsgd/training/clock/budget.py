@@ -92,23 +92,23 @@ def _without_schedule(run: RunSpec) -> RunSpec:
 
 def is_out_of_time(run: RunSpec, watch: Stopwatch, ledger: Ledger) -> bool:
     """True if a step as long as the longest so far would end after the run's budget."""
-    assert run.time_budget is not None
-    return watch.at(ledger, ledger.steps) + watch.longest_step > run.time_budget * (1 + ROUNDING)
+    assert run.seconds is not None
+    return watch.at(ledger, ledger.steps) + watch.longest_step > run.seconds * (1 + ROUNDING)
 
 
 def warn_if_budget_missed(run: RunSpec, watch: Stopwatch, ledger: Ledger, layouts: tuple[Layout, Layout]) -> None:
     """Warn if a custom algorithm has sent other messages than those by which its steps were counted."""
-    assert run.time_budget is not None
+    assert run.seconds is not None
     if is_built_in(type(run.scheme)) or run.steps_by_events:
         return
     seconds = watch.at(ledger, ledger.steps)
     if run.algorithm_traits.chooses_peers:
-        missed = seconds > OVERRUN * run.time_budget
+        missed = seconds > OVERRUN * run.seconds
     else:
         missed = ledger != ledger_for(_without_schedule(run), ledger.steps, *layouts)
     if missed:
         warnings.warn(
-            f"seconds: got {run.time_budget:g}, but the {ledger.steps} steps took {seconds:.4g} simulated seconds, "
+            f"seconds: got {run.seconds:g}, but the {ledger.steps} steps took {seconds:.4g} simulated seconds, "
             f"since the messages of {name_of(run.scheme)} depend on the training or the learning rate schedule; "
             "give steps, and compare the runs along simulated_seconds",
             stacklevel=2,

@@ -28,7 +28,7 @@ from dsgd.training.clock.event_clock import FRESH, NEWEST, pair_messages
 from dsgd.training.clock.messages import messages_of, new_ledger
 from dsgd.training.modifiers.optimizer_state import with_moments
 from dsgd.training.settings.registry import name_of
-from dsgd.training.spec import RunSpec, staleness_limit
+from dsgd.training.spec import RunSpec
 from dsgd.training.stepping.step import Resting, channel_of, peer_choice, take_step
 from topologies import MixingMatrix
 
@@ -119,7 +119,7 @@ def ledger_for(run: RunSpec, steps: int, parameters: Layout, statistics: Layout)
 
 def turn_messages(run: RunSpec, parameters: Layout, statistics: Layout) -> Messages:
     """Return the ledger's entry of each step of an asynchronous run: one message, with all that a turn sends."""
-    if staleness_limit(run) is None:
+    if run.max_staleness is None:
         return pair_messages(run, parameters, statistics)
     ledger = _synchronous_ledger(run, run.local_steps, parameters, statistics)
     if any(one.route == "all_reduce" for step in range(ledger.steps) for one in ledger[step]):

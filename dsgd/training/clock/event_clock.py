@@ -12,7 +12,7 @@ from dsgd.errors import KnobError
 from dsgd.gossip.links.links import can_fail
 from dsgd.gossip.shared_part import shared_part
 from dsgd.training.settings.named_network import network_name
-from dsgd.training.spec import RunSpec, staleness_limit
+from dsgd.training.spec import RunSpec
 from topologies import Speeds
 from topologies.arguments import about
 from topologies.broadcasts import Broadcasts
@@ -37,7 +37,7 @@ def events_of(run: RunSpec, messages: Messages) -> Events | Broadcasts:
         speeds = run.network.speeds(run.n, run.seed) if run.network else equal_speeds(run.n, run.seed)
     (message,) = messages
     clock = speeds, run.topology, message.size, run.local_steps, run.round if can_fail(run.links) else None
-    limit = staleness_limit(run)
+    limit = run.max_staleness
     if limit is None:
         return Events(*clock)
     return Broadcasts(*clock, max_staleness=limit, early=message.when == "beside", reuses=message.route == NEWEST)
@@ -48,6 +48,6 @@ def refuse_other_speeds(run: RunSpec, speeds: Speeds) -> None:
     own = run.network and run.network.speeds(run.n, run.seed)
     if not (own and all(np.all(getattr(own, f.name) == getattr(speeds, f.name)) for f in fields(Speeds) if f.compare)):
         has = f"its own ({network_name(run.network)})" if run.network else "a run that has it (this one has none)"
-        kind = "of ad_psgd" if staleness_limit(run) is None else "with max_staleness"
+        kind = "of ad_psgd" if run.max_staleness is None else "with max_staleness"
         got = f"got another for a run {kind}, whose network decides what is trained"
         raise KnobError("network", f"{got}; expected {has}: train it again with this network")

@@ -35,7 +35,7 @@ from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
 from dsgd.training.memory.stand_ins import Work, untried
 from dsgd.training.run import FULL, Run
-from dsgd.training.spec import is_baseline, staleness_limit
+from dsgd.training.spec import is_baseline
 from dsgd.training.validation.module_check import proposed_for
 from dsgd.training.validation.weightless import weightless
 from topologies.broadcasts import Broadcasts
@@ -282,7 +282,7 @@ def waiting_bytes(run: Run, replicas: int, layout: Layout, crude: bool = False) 
     Push-sum keeps as many vectors per replica as the largest in-degree. `crude` asks no clock, and counts every age
     that `max_staleness` allows.
     """
-    if (limit := staleness_limit(run)) is not None:
+    if (limit := run.max_staleness) is not None:
         depth = limit + 2 if crude else _outbox_depth(run)
         return replicas * depth * layout.d * (8 if run.dtype == "float64" else 4)
     if not loses_one_way(run.links):
@@ -293,7 +293,7 @@ def waiting_bytes(run: Run, replicas: int, layout: Layout, crude: bool = False) 
 
 def _outbox_depth(run: Run) -> int:
     """Return the number of messages that a replica keeps when stale gossip begins; 0 for other runs."""
-    limit = staleness_limit(run)
+    limit = run.max_staleness
     if limit is None:
         return 0
     with ignoring_errors():  # the run itself will name the cause

@@ -21,7 +21,6 @@ from dsgd.metrics import Explained, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
 from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers, waiting_bytes
 from dsgd.training.run import FULL, Run
-from dsgd.training.spec import staleness_limit
 from dsgd.training.validation.weightless import layout_of, weightless
 from topologies import Mean
 
@@ -118,7 +117,7 @@ class Room:
             what = f"the {replicas} replicas of runs that train together"
         smaller = "use a smaller n or model" + (", or dtype=float32" if run.dtype == "float64" else "")
         if certain > there + swap:
-            if 2 * waiting > certain and staleness_limit(run) is not None:
+            if 2 * waiting > certain and run.max_staleness is not None:
                 smaller = f"each replica keeps its messages while they can count, so lower max_staleness, or {smaller}"
             elif 2 * waiting > certain:
                 cause = "with one-way loss each replica keeps as many vectors as the graph's largest in-degree"

@@ -39,7 +39,7 @@ from dsgd.training.recipe.pretraining import Pretrained, Saved
 from dsgd.training.settings.choices import FULL
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.twins import gradient_of, is_fair, twin_name
-from dsgd.training.spec import RunSpec, staleness_limit
+from dsgd.training.spec import RunSpec
 from topologies.sums import has_row_weights
 
 # The accountant diagonalises the Laplacian once, or once for each curious node.
@@ -131,11 +131,11 @@ def _check_shared_noise(run: RunSpec, settings: Decor) -> None:
     local = "or local noise alone: edge_noise_std=0 against an eavesdropper"
     if declared(LinksTraits, run.links).absences:
         _refuse(run, "links", "absent nodes", why, f"no churn, {local}")
-    if staleness_limit(run) is not None:
+    if run.max_staleness is not None:
         _refuse(run, "max_staleness", "a limit", why, f"none, {local}")
     if run.steps_by_events:
         _refuse(run, "algorithm", "ad_psgd", why, f"a synchronous algorithm, {local}")
-    if run.attacking_nodes:
+    if run.attackers:
         _refuse(run, "attack", "Byzantine nodes", why, f"none, {local}")
     if run.not_finite == "quarantine":
         _refuse(run, "not_finite", "quarantine", why, f"stop, {local}")

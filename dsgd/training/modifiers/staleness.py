@@ -1,12 +1,11 @@
 """Stale gossip: with `max_staleness` the replicas do not wait for each other's messages."""
 
 from dsgd.training.modifiers.modifier import Keeps, Modifier
-from dsgd.training.spec import staleness_limit
 
 STALE_MESSAGES = Modifier(
     "max_staleness",
     "a limit on staleness",
-    lambda run: staleness_limit(run) is not None,
+    lambda run: run.max_staleness is not None,
     keeps=Keeps.GRADIENT | Keeps.UPDATE | Keeps.IN_PLACE | Keeps.ABSENCE | Keeps.STALENESS | Keeps.PLANNING,
     refusals={
         Keeps.ASYNCHRONY: lambda run: (

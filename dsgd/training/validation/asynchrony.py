@@ -16,7 +16,6 @@ from dsgd.training.modifiers.modifier import Keeps, needs_synchrony
 from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.rounds import has_pauses
-from dsgd.training.spec import staleness_limit
 from topologies import Mean
 from topologies.schedules import STEPS_CHECKED, gossips
 
@@ -101,7 +100,7 @@ def check_asynchrony(run: Run) -> None:
         _check_pairs(run)
     else:
         _check_staleness(run)
-    for knob, has, got, why, expected in (*REFUSED, *(WITH_PAIRS if staleness_limit(run) is None else WITH_STALENESS)):
+    for knob, has, got, why, expected in (*REFUSED, *(WITH_PAIRS if run.max_staleness is None else WITH_STALENESS)):
         if has(run):
             raise KnobError(knob, needs_synchrony(got, why, expected)(run))
 

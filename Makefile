@@ -174,8 +174,7 @@ TRACK_TESTS := models/test_published_resnets.py \
 	data/test_own_data.py data/test_data_files.py data/test_hugging_face_texts.py data/test_lazy_hugging_face.py \
 	data/test_table_settings.py::test_vectors_in_parquet_are_named test_statistics.py::test_statsmodels_agrees \
 	study/test_data_frames.py cli/test_means_over_seeds.py::test_data_frames docs/test_extending.py::test_a_run_is_tracked \
-	training/test_nodes.py::test_the_data_frame_with_own_tests equivalence/test_answers.py::test_the_data_frame_has_the_labels_and_numbers_of_the_report \
-	released/test_since_0_4.py::test_a_program_that_needs_an_extra_prints_what_it_printed
+	training/test_nodes.py::test_the_data_frame_with_own_tests equivalence/test_answers.py::test_the_data_frame_has_the_labels_and_numbers_of_the_report
 
 track-check: $(VENV)/installed-dev
 	$(BIN)/python -m venv --without-pip $(TRACK)

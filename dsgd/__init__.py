@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd._imports import lazy
+from dsgd._pickles import MovedModules
 from dsgd._version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -61,6 +62,8 @@ if TYPE_CHECKING:
 
 
 _public = lazy(__name__)
+
+sys.meta_path.append(MovedModules())
 
 
 def __getattr__(name: str) -> Any:

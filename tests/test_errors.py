@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 
 import pytest
-from dsgd.cli.train.checks import as_options
 
 import dsgd
+from dsgd.cli.options import as_options
 from dsgd.config import load_config
 from dsgd.errors import ConfigError, GpuError, InputError, KnobError, UnknownKey, UserError, lacks_file
 from topologies.arguments import about

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 BELOW = {  # the pages that the site lists below a page; a forge would show a toctree as code
     "experiments/results/README": "**/report",
-    "docs/reference/api/index": "training\ndata\nsweeps\nequivalence\ntopologies\nloops\ninterfaces\nother-names",
+    "docs/reference/api/index": "training\ndata\nsweeps\nequivalence\ntopologies\nloops\ninterfaces",
 }
 
 

@@ -51,7 +51,6 @@ MAKERS: dict[str, Callable[..., str]] = {
     "docstrings": methods.docstrings,
     "objects": api.objects,
     "summaries": api.summaries,
-    "other_names": api.other_names,
     "commands": commands.commands,
     "outcomes": outcomes.table,
     "terms": glossary.terms,

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from dsgd._imports import lazy as _lazy
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
@@ -102,6 +101,3 @@ connect_to_ray = connected
 def train(run: Run, *, device: str = "auto", observers: Iterable[Observer] = ()) -> Result:
     """Train a run in this process; `dsgd.train` can do more."""
     return LocalBackend(device).train(run, observers)
-
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

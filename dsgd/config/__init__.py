@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dsgd._imports import lazy as _lazy
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
 from dsgd.config.overrides import of_replaced_components, with_overrides
@@ -226,6 +225,3 @@ def _refusals(values: Mapping[str, Any]) -> list[str]:
         others = {key: value for key, value in values.items() if key != problem.setting}
         return [problem, *(_refusals(others) if len(others) < len(values) else [])]
     return []
-
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -5,7 +5,6 @@ Loading data needs NumPy, not torch.
 
 from __future__ import annotations
 
-from dsgd._imports import lazy as _lazy
 from dsgd.data.adapters.custom import Own, from_hugging_face, from_torch, per_replica
 from dsgd.data.adapters.hugging_face import HuggingFace
 from dsgd.data.augmentation import AUGMENTATIONS, Augmentation, AugmentationTraits, Crop, Cutout, Draws, Flip, Mixup
@@ -135,5 +134,3 @@ __all__ = [
     "sampler",
     "with_validation",
 ]
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

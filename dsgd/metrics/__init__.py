@@ -1,6 +1,5 @@
 """Metrics: accuracy, consensus distance, sharpness, Hessian, calibration and others, one quantity a file."""
 
-from dsgd._imports import lazy as _lazy
 from dsgd.metrics.accuracy import Accuracy
 from dsgd.metrics.class_accuracy import ClassAccuracy
 from dsgd.metrics.consensus import Consensus
@@ -101,5 +100,3 @@ __all__ = [
     "top_eigenvalues",
     "trace_samples",
 ]
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

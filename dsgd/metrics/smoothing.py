@@ -21,10 +21,11 @@ if TYPE_CHECKING:
 class Smoothing:
     """Lipschitz constants of the gradient along lines through the averaged model, with and without noise N(0, Xi).
 
-    `dsgd.metrics.lipschitz` defines the quantities and the lines. Names start with `smoothing_`, with `isotropic` noise
-    `isotropic_smoothing_`, and for a `scale` other than 1 `smoothing_xSCALE_`, so that a run can have several. `_span`
-    is in the span of the replicas' deviations, `_off` orthogonal to it. All are None while all replicas are equal. The
-    gradient of a network with kinks has no Lipschitz constant: the values then grow with the number of `points`.
+    `dsgd.metrics.numerics.lipschitz` defines the quantities and the lines. Names start with `smoothing_`, with
+    `isotropic` noise `isotropic_smoothing_`, and for a `scale` other than 1 `smoothing_xSCALE_`, so that a run can have
+    several. `_span` is in the span of the replicas' deviations, `_off` orthogonal to it. All are None while all
+    replicas are equal. The gradient of a network with kinks has no Lipschitz constant: the values then grow with the
+    number of `points`.
 
     - `examples`: the number of training examples for the loss, a fixed sample
     - `directions`: the number of lines in the span, and off it

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dsgd._imports import lazy as _lazy
 from dsgd.models.activations import ACTIVATIONS
 from dsgd.models.cnn import Cnn
 from dsgd.models.cosine import Cosine
@@ -60,5 +59,3 @@ __all__ = [
     "TwoLayer",
     "from_torch",
 ]
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -7,8 +7,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from dsgd.results import read_ensemble, read_history, read_summary
 
+from dsgd.storage import read_ensemble, read_history, read_summary
 from tests.helpers.rows import near
 
 pytestmark = pytest.mark.slow

@@ -1,5 +1,1 @@
 """The computations behind the metrics."""
-
-from dsgd._imports import lazy as _lazy
-
-__getattr__ = _lazy(__name__)  # finds the modules that have moved

@@ -1,0 +1,51 @@
+"""The pickles of every release open, though modules have moved and classes have gained fields."""
+
+import pickle
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import dsgd
+from dsgd._pickles import MOVED
+from dsgd.study import Key
+
+ROOT = Path(__file__).parents[1]
+FROZEN = sorted((ROOT / "tests" / "released").glob("*/folders/runs.pickle"))
+
+
+def test_each_path_of_the_table_imports_the_module_that_has_its_classes():
+    assert {path: import_module(path).__name__ for path in MOVED} == MOVED
+    assert len(MOVED) <= 50
+
+
+def test_a_module_that_no_pickle_names_has_one_path():
+    with pytest.raises(ModuleNotFoundError):
+        import_module("dsgd.trees")
+
+
+@pytest.mark.parametrize("file", FROZEN, ids=lambda file: file.parents[1].name)
+def test_the_frozen_runs_open(file):
+    runs = pickle.loads(file.read_bytes())
+    assert {type(run) for run in runs.values()} == {dsgd.Run}
+    assert pickle.loads(pickle.dumps(runs)) == runs
+
+
+@pytest.mark.parametrize("module", ["dsgd.loop", "dsgd.training.loop", "dsgd.training.engine.result"])
+def test_a_result_is_found_in_each_module_that_has_defined_it(module):
+    assert pickle.loads(f"c{module}\nResult\n.".encode()) is dsgd.Result
+
+
+def test_a_result_gets_the_defaults_of_the_fields_that_its_pickle_lacks():
+    stored, run = object.__new__(dsgd.Result), dsgd.Run()
+    del vars(run)["links"]
+    vars(stored).update(params={}, history=[], seconds=1.0, data_sha256="", run=run)
+    assert replace(pickle.loads(pickle.dumps(stored)), seconds=2.0) == dsgd.Result({}, [], 2.0, "", run=dsgd.Run())
+
+
+def test_a_key_with_the_settings_alone_is_whole():
+    stored = object.__new__(Key)
+    vars(stored)["settings"] = (("n", 4), ("seed", 0))
+    key = pickle.loads(pickle.dumps(stored))
+    assert (key.without(["seed"]), key.shown) == (Key(n=4), key.settings)

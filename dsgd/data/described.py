@@ -32,7 +32,7 @@ class Description:
         columns: The inputs by name, in their order.
         classes: The names of the classes, in the source's order. A wrapper may number the classes anew.
         notes: Short phrases on what the reader did, such as "177 cells filled" or "2 rows dropped".
-        rows: In pickles of dsgd 0.5 and 0.6, the user's index of each training example that the reader has selected.
+        rows: The user's index of each training example, in a pickle whose columns lack them.
         encoding: The steps that have made the arrays of the raw rows.
     """
 

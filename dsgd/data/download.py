@@ -21,7 +21,7 @@ class Downloadable:
     _may_download = False
 
     def _permit(self, download: bool) -> None:
-        if download:  # otherwise an instance has the attributes, and so the digest, that it had in dsgd 0.5
+        if download:  # a further attribute would change the digest that folders record
             object.__setattr__(self, "_may_download", True)
 
 

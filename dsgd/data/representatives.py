@@ -1,7 +1,6 @@
 """Choose the examples that stand for a data set: a seeded sample of all of them.
 
-The first examples of shuffled built-in data are such a sample. dsgd 0.4 took the first of any data whose labels were
-not sorted, and its folders keep that `legacy` rule.
+The first examples of shuffled built-in data are such a sample.
 """
 
 from __future__ import annotations
@@ -83,7 +82,7 @@ def in_blocks(y: Labels) -> bool:
 
 
 def representatives(y: Labels, count: int, blocks: bool, last: bool = False) -> slice | Indices:
-    """Return the indices of `count` examples of shuffled data, or by the legacy rule: the first, or the `last`.
+    """Return the indices of `count` examples: the first, or the `last`.
 
     If the data are sorted in `blocks`, and a class's share is off by more than a third, random ones are taken instead.
     They are the same in every run.

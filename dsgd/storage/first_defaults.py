@@ -10,3 +10,4 @@ from typing import Any
 FILE = Path(__file__).with_suffix(".json")
 FIRST_DEFAULTS: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))
 FIRST_SETTINGS = {name: value for name, value in FIRST_DEFAULTS.items() if "." not in name}
+REMOVED = ("legacy",)  # parameters that stored configurations have, and built-in components do not

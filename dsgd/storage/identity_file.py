@@ -16,13 +16,6 @@ def read_node_names(folder: Path) -> tuple[str, ...]:
     return names_in(read_if_intact(json_in, folder / IDENTITY) or {}, "node_names")
 
 
-def keeps_old_loss(folder: Path) -> bool:
-    """Return True if a run has recorded its identity, but not that its default loss fits the model's outputs."""
-    identity = read_if_intact(json_in, folder / IDENTITY) or {}
-    has_built_in_model = "scheme" in identity and identity.get("activation") is None
-    return (folder / IDENTITY).exists() and not has_built_in_model and identity.get("fits_outputs") is not True
-
-
 def names_in(identity: Mapping[str, Any], key: str) -> tuple[str, ...]:
     """Return a list of names in the content of `identity.json`; empty if it has no such list."""
     names = identity.get(key)

@@ -47,7 +47,7 @@ def answer(
     other_task = any(re.match(r"\s*task\b", word) for word in settings.words)
     if os.path.isdir(settings.file) and not other_task:
         remedy = f"give {config_file(Path(settings.file))} to train on the present data"
-        require(open_run(Path(settings.file), config.run, warns=False), Purpose.MEASURE, SAME_EXAMPLES, remedy)
+        require(open_run(Path(settings.file), config.run), Purpose.MEASURE, SAME_EXAMPLES, remedy)
     job = job_of(settings, points, options)
     # A sweep's folder is named by its first run, so that it stays the same if values are appended.
     name = "-".join([config.name, *(re.sub(r"\W", "_", key) for key in settings.sweep.swept)])

@@ -42,7 +42,7 @@ def of_tables(
 ) -> DataSet:
     """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`.
 
-    A validation split beside them changes neither their examples nor the hash, by which older folders know the data.
+    A validation split beside them changes neither their examples nor the hash, by which folders know the data.
     """
     data = _of_two_splits(splits, names, x, y, classes, settings)
     validation = tables.validated_by(splits, names[0], tables.tested_on(splits, names[1]))

@@ -25,7 +25,7 @@ def user_rows(data: DataSet) -> tuple[Labels, int]:
     if isinstance(train, Rows) and train.rows is not None:
         return train.rows, train.in_file
 
-    # Other examples are in the user's order, unless they come from a pickle of dsgd 0.6 or earlier.
+    # Other examples are in the user's order, unless their description has their rows.
     rows = np.arange(len(train))
     if len(data.description.rows) == len(train):
         rows = np.array(data.description.rows)
@@ -42,7 +42,7 @@ def numbered(data: DataSet) -> Examples:
 
 
 def is_renumbered(data: DataSet) -> bool:
-    """Return True if index lists mean other examples than in dsgd 0.6, which knew only the rows of `Rows`."""
+    """Return True if the user's rows differ from the examples' positions, or from the rows of a table."""
     train = data.train
     counted = train.rows if isinstance(train, Rows) and train.rows is not None else np.arange(len(train))
     return not np.array_equal(user_rows(data)[0], counted)

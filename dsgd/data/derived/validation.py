@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from numbers import Integral
+from typing import Any
 
 from dsgd.data.conversion.common_length import widened
 from dsgd.data.conversion.validation_split import validated_on
-from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, with_split_rule
+from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, changing_splits, with_split_rule
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.representatives import Order, order_of
+from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 
 
@@ -23,10 +25,12 @@ class Validated(ValidationSplit):
 
     - `source`: the data set
     - `size`: the number of validation examples
+    - `last`: take the last examples, as for a time series; if they are sorted by class, random ones all the same
     """
 
     source: DataSource
     size: int
+    last: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
 
     def __post_init__(self) -> None:
         check_least(self, size=1)
@@ -37,9 +41,21 @@ class Validated(ValidationSplit):
         if self.size >= len(whole.train):
             raise bad_value("size", self.size, f"1 to {len(whole.train) - 1}, so that some are left")
         # Index lists must keep their meaning. A table's examples are shuffled, and know their rows already.
-        kind = HeldOut if isinstance(whole.train, Rows) else HeldOutRows
-        parts = with_split_rule(kind(self.source, self.size), self._rule).load()
+        split: HeldOut | HeldOutRows = HeldOutRows(self.source, self.size)
+        if self.last or isinstance(whole.train, Rows):
+            split = HeldOut(self.source, self.size, last=self.last)
+        parts = with_split_rule(split, self._rule).load()
         return replace(parts, test=whole.test, validation=parts.test)
+
+
+def holding_out_last[T](part: T) -> T:
+    """Return a part with `last` in each validation split that takes its examples by `HeldOut`."""
+
+    def changes_of(split: Any) -> dict[str, object]:
+        is_of_table = isinstance(split, Validated) and isinstance(split.source.load().train, Rows)
+        return {"last": True} if (isinstance(split, HeldOut) or is_of_table) and not split.last else {}
+
+    return changing_splits(part, changes_of)
 
 
 @dataclass(frozen=True)

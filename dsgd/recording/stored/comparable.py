@@ -10,13 +10,12 @@ from typing import Any
 
 from dsgd._version import __version__
 from dsgd.storage.first_defaults import FIRST_SETTINGS
-from dsgd.storage.identity_file import keeps_old_loss
 from dsgd.storage.run_record import Record, flat
 
 
 def comparable_records(records: Sequence[Record]) -> list[Record]:
     """Return records whose configurations differ only where their runs do, whichever versions wrote them."""
-    forms = {(_form(record.config), keeps_old_loss(record.path)) for record in records}
+    forms = {_form(record.config) for record in records}
     if len(forms) == 1 and all(map(_is_current, records)) and _have_same_parameters(records):
         return [*records]
 

@@ -12,8 +12,10 @@ from dsgd.introspection.calls import once_per_call
 from dsgd.metrics import Values
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import ROUNDING
+from dsgd.recording.stored import migrations
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.run_folder import read_history
+from dsgd.storage.run_state import RESULTS, state_of
 from dsgd.training.engine.observers import ObserverTraits
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import OwnPart, own_parts
@@ -28,10 +30,10 @@ class _Evaluated(BaseException):
 
 
 def has_other_first_row(evidence: Evidence, run: Run) -> bool:
-    """Return True if a run with custom code, or with unknown digests, begins with other numbers than its log."""
+    """Return True if a run with custom code, or of another release, begins with other numbers than its log."""
     parts = [part for part in own_parts(run) if part.place.startswith(EVALUATED) and part.read().functions]
     is_unknown = evidence.has_unknown_data(run.task) or (own_parts(run) and not evidence.identity.parts)
-    if not (parts or is_unknown) or not evidence.has_results:
+    if not (parts or is_unknown or _may_compute_otherwise(evidence, run)) or not evidence.has_results:
         return False
     # One run stands for all that a call has trained with the same objects, model and data.
     call = evidence.first_event("started").get("call", str(evidence.path))
@@ -40,6 +42,12 @@ def has_other_first_row(evidence: Evidence, run: Run) -> bool:
     if key not in verdicts:
         verdicts[key] = _differs(evidence, run, parts)
     return verdicts[key]
+
+
+def _may_compute_otherwise(evidence: Evidence, run: Run) -> bool:
+    """Return True for another release's run that is to continue, or whose metrics took other examples."""
+    continues = evidence.checkpoint is not None or state_of(evidence.summary) not in RESULTS
+    return (continues and migrations.is_of_earlier_release(evidence)) or migrations.took_first_examples(evidence, run)
 
 
 @once_per_call

@@ -9,9 +9,11 @@ from pathlib import PurePath
 from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
+from dsgd.algorithms.traits import is_built_in
 from dsgd.data.download import Downloadable, has_own_download, takes_download, with_download
 from dsgd.errors import dotted
 from dsgd.gossip.compression import Compressor
+from dsgd.storage.first_defaults import REMOVED
 from dsgd.training.settings.problems import (
     REFUSALS,
     choice,
@@ -80,6 +82,8 @@ def built(
 
     `special` reads some of the parameters; `also` are keys that are read elsewhere.
     """
+    if is_built_in(kind):  # a folder's config.yaml spells out every default
+        given = {name: value for name, value in given.items() if name not in REMOVED or value is not False}
     if "download" in given and kind in TASKS.values() and takes_download(kind):
         others = dict(given)
         download = plain(bool, others.pop("download"), dotted(path, "download"))

@@ -422,9 +422,9 @@ def _settings(config: Mapping[str, Any], ignored: Collection[str]) -> dict[str, 
 def _completed(config: Mapping[str, Any], ignored: Collection[str] = ()) -> dict[str, Any]:
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.recording.job import BESIDE_RUN
-    from dsgd.training.provenance.stored_configs import completed_setting
+    from dsgd.training.provenance.stored_configs import completed_setting, with_effective_twins
 
-    settings = {**FIRST_SETTINGS, **config}
+    settings = with_effective_twins({**FIRST_SETTINGS, **config})
     names = [name for name in settings if name not in ignored and name not in BESIDE_RUN]
     return {name: completed_setting(name, settings[name]) for name in names}
 

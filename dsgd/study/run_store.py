@@ -194,10 +194,10 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
             return Contents("waiting", "not started")
         check_format(path)
         if config is not None:
-            # An earlier release has not written the settings that came later, nor the plug-ins of another command.
+            # A folder may lack settings at their first defaults, those without effect, and another command's plug-ins.
             needed = {name for name, value in config.items() if value != FIRST_SETTINGS.get(name)}
             is_config = True
-            if needed - {"plugins", "network", *read_config(path)}:
+            if needed - {"plugins", "network", "fair_twins", *read_config(path)}:
                 raise ValueError(f"{path / CONFIG}: got an incomplete configuration; expected that of the run")
             is_config = False
         check_log(path, summary, rows := read_history(path))

@@ -64,7 +64,7 @@ def test_other_modules_have_the_local_parameters(fleet, small, name):
 
 
 MORE = {
-    "twins": {"twins": (WeightDiversity(), Plain()), "gradient_noise": 0.1},
+    "twins": {"twins": (WeightDiversity(), Plain()), "fair_twins": False, "gradient_noise": 0.1},
     "fair twins": {"twins": ["centralized", "average_direction_sam", "rotated", "own_spread"], "fair_twins": True},
     "adamw": {"optimizer": AdamW()},
     "lamb": {"optimizer": Lamb()},

@@ -153,7 +153,7 @@ def weighted():
         (DpSgd(), {"task": blended()}, "task", "mixes examples"),
         (DpSgd(), {"task": weighted()}, "task", "sampling rate"),
         (DpSgd(), {"twins": ["sam"]}, "twins", "Poisson"),
-        (DpSgd(), {"twins": ["centralized"]}, "twins", "fair_twins=true"),
+        (DpSgd(), {"twins": ["centralized"], "fair_twins": False}, "twins", "fair_twins=true"),
         (Decor(), {"topology": {"graph": "ring", "schedule": "random_matching"}}, "topology", "one undirected"),
         (Decor(), {"topology": "exponential"}, "topology", "one undirected"),
         (Decor(), {"links": "on_off"}, "links", "all other nodes"),

@@ -103,8 +103,7 @@ def test_fair_twins(plain):
 
 @pytest.mark.slow
 def test_a_twin_with_one_optimizer_has_masks_statistics_and_clipping_by_replica():
-    with pytest.warns(UserWarning, match="fair_twins"):
-        world = world_after(run_of(twins=["centralized"]), STEPS)
+    world = world_after(run_of(twins=["centralized"], fair_twins=False), STEPS)
     torch.testing.assert_close(world.twins["centralized"].params.matrix, by_hand()["single"], rtol=0, atol=1e-12)
 
 

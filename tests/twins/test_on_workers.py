@@ -14,7 +14,7 @@ from dsgd.training.feed import Feed
 from tests.helpers.post import everywhere
 from tests.helpers.worlds import CPU
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*(non-IID|batch statistics|fair_twins=true)")
+pytestmark = pytest.mark.filterwarnings("ignore:.*(non-IID|batch statistics)")
 
 ONE_EACH, UNEQUAL = [[j] for j in range(7)], [[0, 3, 6], [1], [2, 4, 5]]
 DIRICHLET = {"name": "digits", "train_size": 300, "test_size": 8, "partition": {"name": "dirichlet", "alpha": 0.5}}
@@ -33,7 +33,7 @@ SETTINGS = {
     "non-iid": {**EQUIVALENCE, "task": DIRICHLET, "model": with_batch_norm_and_dropout},
     "unequal batches": {**EQUIVALENCE, "task": DIRICHLET, "batch_size": 40, "algorithm": "combine_then_adapt"},
     "fair gaussian": {"twins": [*GAUSSIAN, "own_spread"], "fair_twins": True},
-    "single gaussian": {"twins": GAUSSIAN},
+    "single gaussian": {"twins": GAUSSIAN, "fair_twins": False},
     "absent": {"gradient": "weight_diversity", "links": {"name": "participation", "probability": 0.6}},
     "attacked": {"gradient": CUBATURE, "attack": {"name": "sign_flip", "attackers": 2}},
     "quarantine": {"gradient": "weight_diversity", "twins": ["rotated"], "not_finite": "quarantine"},

@@ -1,7 +1,7 @@
 """Names and settings of twins, the form with one optimizer, checkpoints, several workers, and memory."""
 
-import warnings
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 import torch
@@ -46,7 +46,6 @@ RICH = {  # all that a twin remembers or draws
     "metrics": ["consensus", "accuracy"],
     "steps": 3,
 }
-UNFAIR = pytest.mark.filterwarnings("ignore:twins. got")
 
 
 @dataclass(frozen=True)
@@ -95,32 +94,30 @@ def test_a_twin_that_cannot_work_is_refused(small, settings, message):
         check(small(**settings))
 
 
+@pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize(
-    ("settings", "lack"),
+    "settings",
     [
-        ({"optimizer": "adamw"}, "an optimizer for each replica"),
-        ({"algorithm": "qg_dsgdm"}, "the momentum of qg_dsgdm"),
-        ({"algorithm": "diloco"}, "the outer step of diloco"),
-        ({"optimizer": {"name": "sgd", "momentum": 0.9}}, None),
-        ({"optimizer": "adamw", "algorithm": "centralized"}, None),
-        ({"optimizer": "adamw", "fair_twins": True}, None),
-        ({"optimizer": "adamw", "twins": ["rotated"]}, None),
+        {"algorithm": "qg_dsgdm"},
+        {"algorithm": "diloco"},
+        {"algorithm": "adapt_then_combine", "optimizer": "adamw", "lr": 0.01},
     ],
+    ids=str,
 )
-def test_a_twin_that_lacks_a_part_of_the_step_warns_once(small, settings, lack):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        dsgd.train(small(**{"twins": ["centralized"], "steps": 1} | settings))
-    told = [str(one.message) for one in caught if "fair_twins" in str(one.message)]
-    assert [lack in sentence for sentence in told] == ([True] if lack else [])
+def test_a_twin_follows_equal_replicas_unless_it_is_asked_to_have_one_optimizer(small, settings):
+    run = small(topology="complete", twins=["centralized"], steps=8, **settings)
+    fair, single = (dsgd.train(one).history[-1] for one in (run, replace(run, fair_twins=False)))
+    assert fair["centralized_distance"] < 1e-10
+    assert single["centralized_distance"] > 1e-3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("plain", "batch_size"), [(False, 4), (True, 4), (False, "full")])
 def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, plain, batch_size):
-    """So it is wherever masks, batch statistics and clipping play no part, with the draws of release 0.2.0."""
+    """So it is wherever masks, batch statistics and clipping play no part."""
     twins = (Plain(), WeightDiversity(samples=2), WeightDiversity(samples=0), WeightDiversity(Stationary()))
     run = small(twins=twins, gradient_noise=0.3, lr=0.5, plain=plain, batch_size=batch_size, algorithm="extra")
+    run = replace(run, fair_twins=False)
     simulation = Simulation(run, Local(run.n), CPU)
     before = simulation.advance(simulation.start())
     after, joint = simulation.advance(before), simulation.replicas.objective(1).joint()
@@ -149,7 +146,6 @@ def test_with_own_starts_fair_twins_begin_at_the_mean_model(small):
     )
 
 
-@UNFAIR
 @pytest.mark.slow
 @pytest.mark.parametrize("fair", [True, False])
 def test_workers_and_checkpoints_change_no_number_and_twins_no_byte(small, tmp_path, fair):
@@ -186,7 +182,9 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
         return (two - one) / (610 * 8)
 
     momentum = {"optimizer": {"name": "sgd", "momentum": 0.9}}
-    assert [of_second("centralized"), of_second("centralized", **momentum)] == [1, 2]
+    single = partial(of_second, "centralized", fair_twins=False)
+    assert [single(), single(**momentum)] == [1, 2]
+    assert [of_second("centralized"), of_second("centralized", **momentum)] == [4, 8]
     assert [of_second("rotated", **momentum), of_second("own_spread")] == [8, 8]
 
 
@@ -197,7 +195,7 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
     [
         {"twins": ["centralized", "own_spread"], "fair_twins": True, "optimizer": {"name": "sgd", "momentum": 0.9}},
         {"twins": ["centralized"], "fair_twins": True},
-        {"twins": ["average_direction_sam"], "clip_norm": 1.0},
+        {"twins": ["average_direction_sam"], "fair_twins": False, "clip_norm": 1.0},
     ],
     ids=str,
 )

@@ -112,7 +112,9 @@ def _check_settings(run: RunSpec) -> None:
             _refuse(run, "augment", name_of(one), why, "crop, flip, cutout, or a function of one input")
     for twin in run.twins:
         if gradient_of(twin) or not is_fair(twin, run.fair_twins):
-            expected = "twins that take the run's private step, such as centralized with fair_twins=true"
+            expected = "twins that take the run's private step, such as centralized"
+            if not run.fair_twins:
+                expected += " with fair_twins=true"
             _refuse(run, "twins", twin_name(twin), "that twin cannot train on Poisson batches", expected)
 
 

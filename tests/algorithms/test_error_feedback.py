@@ -164,11 +164,6 @@ def test_unsupported_settings_are_refused(small, parameters, settings, key):
         dsgd.train(small(**{"graph": "complete", "algorithm": algorithm, "local_steps": 2} | settings))
 
 
-def test_a_twin_without_the_compression_warns(small):
-    with pytest.warns(UserWarning, match="without the outer step of compressed_diloco"):
-        worlds(small("complete", algorithm=replace(DILOCO, outer_lr=1.0, momentum=0.0), twins=["centralized"]), 0)
-
-
 @pytest.mark.slow
 def test_a_fair_twin_compresses_too_and_no_stability_threshold_is_predicted(small):
     """Without local steps the replicas never spread, so the twin is the run."""

@@ -165,7 +165,7 @@ def test_twins_and_the_equivalence_say_that_masses_differ(small):
     assert "unequal masses" not in broken(run, "")
     assert "unequal masses" in broken(failing := replace(run, links="lossy"), "")
     with pytest.warns(UserWarning, match="twins: .* unequal masses"):
-        assert not failing.twin_methods
+        assert [*failing.twin_methods] == ["centralized"]
 
 
 SWAP = Explicit.of((1 - np.eye(3)) / 2)  # nobody keeps a share

@@ -52,7 +52,8 @@ def test_they_do_not_depend_on_where_the_replicas_are_held(small):
 
 
 def test_by_default_all_have_the_start_of_the_seed_and_twins_have_it_either_way(small):
-    same, own = small(twins=(Plain(),)), small(twins=(Plain(),), starts="own")
+    same = small(twins=(Plain(),), fair_twins=False)
+    own = same.with_settings(starts="own")
     assert same.starts == "same"
     rows = start(same)
     assert torch.equal(rows, rows[:1].expand_as(rows))

@@ -136,7 +136,7 @@ def test_recalibrated_the_mean_model_has_the_statistics_of_the_train_split(small
 
 
 def test_twins_have_the_mean_of_the_statistics_of_the_replicas_mini_batches(small):
-    simulation, world = advanced(small(model=NORMALISED, batch_size=8, twins=(Plain(),)), 1)
+    simulation, world = advanced(small(model=NORMALISED, batch_size=8, twins=(Plain(),), fair_twins=False), 1)
     (twin,) = world.twins.values()
     start = simulation.start().ensemble
     each = simulation.replicas.objective(0).statistics(start.params)

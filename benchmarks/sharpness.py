@@ -1,7 +1,6 @@
 """The time of `dsgd.equivalence` and of the largest Hessian eigenvalue, for a user's CNN on Fashion-MNIST.
 
-python -m benchmarks.sharpness two_twins     # one seed with the centralized and rotated twins, over the training alone
-python -m benchmarks.sharpness default       # also the antithetic twin, the baseline and the shrinking deviations
+python -m benchmarks.sharpness default       # one seed with all twins, over the training alone
 python -m benchmarks.sharpness peers         # needs: pip install pyhessian curvlinops-for-pytorch
 python -m benchmarks.sharpness accuracy      # four models against plain PyTorch and ARPACK
 
@@ -18,7 +17,6 @@ from functools import partial
 from importlib import import_module
 from statistics import fmean, median
 from typing import Any
-from unittest.mock import patch
 
 import numpy as np
 import torch
@@ -31,8 +29,7 @@ from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
 from dsgd.metrics import Snapshot, StabilityEdge
 from dsgd.metrics.numerics.probe_loss import probe_losses
-from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.plan import MOST_LANCZOS_STEPS, TOLERANCE, Plan
+from dsgd.study.equivalence.plan import MOST_LANCZOS_STEPS, TOLERANCE
 from dsgd.training.engine.evaluation.measuring import snapshot_here
 from dsgd.training.engine.simulation import Simulation
 
@@ -79,11 +76,6 @@ def timed(work: Callable[[], Any]) -> tuple[float, Any]:
 
 def default(run: dsgd.Run) -> None:
     dsgd.equivalence(run, seeds=1, progress=False)
-
-
-def two_twins(run: dsgd.Run) -> None:
-    with patch("dsgd.study.equivalence.measure.plans_of", return_value={Key(): Plan(run, 1, adaptive=True)}):
-        default(run)
 
 
 def over_the_run(work: Callable[[dsgd.Run], None], rounds: int = 3) -> None:
@@ -190,7 +182,7 @@ def peers(starts: int = 5) -> None:
 
 if __name__ == "__main__":
     commands: dict[str, Callable[..., None]] = {"peers": peers, "accuracy": accuracy}
-    commands |= {work.__name__: partial(over_the_run, work) for work in (two_twins, default)}
+    commands |= {"default": partial(over_the_run, default)}
     if not sys.argv[1:] or sys.argv[1] not in commands:
         sys.exit(__doc__)
     keep_freed_memory()

@@ -14,7 +14,6 @@ from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.tables import THEORY, digits, hundredths, overviews_of, percent, table_of
-from dsgd.study.equivalence.upgrade import upgrade_divergence
 from tests.helpers import planted_arms
 
 TWINS = ("centralized", "rotated")
@@ -63,42 +62,41 @@ UNCHANGED = {"sharp": 1.0, "twin": 1.0}
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("planted", "verdict", "conclusion", "said"),
+    ("planted", "conclusion", "said"),
     [
         (
             {},
             "yes",
-            "yes",
             r"final model is 50 % \[49, 51\] less sharp than .* SAM twin reproduces 100 % \[94, 106\] of this",
         ),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "yes", "2.00 .* times as sharp as .* SAM twin reproduces 100 %"),
-        (UNCHANGED | {"apart": 0.1}, "yes", "at least partly", NO_CHANGE),
-        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", "yes", NO_CHANGE),
-        ({"twin": 0.8}, "partly", "partly", r"SAM twin clearly misses .* \(32 %"),
-        ({"twin": 0.4}, "yes", "yes", "SAM twin reproduces 132 %"),
-        ({"sharp": 0.94, "twin": 0.94}, "partly", "at least partly", r"SAM twin reproduces 100 % \[52, 193\]"),
-        ({"share": 0.51}, "partly", "at least partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "partly", "SAM twin clearly misses"),
-        ({"share": -0.01}, "partly", "partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0}, GRADIENT, GRADIENT, "SAM twin clearly misses"),
-        ({"twin": 2.0}, GRADIENT, GRADIENT, "SAM twin clearly misses"),
-        ({"twin": 0.1}, GRADIENT, GRADIENT, r"SAM twin clearly misses .* \(332 %"),
-        ({"sharp": 0.96, "twin": 0.96}, GRADIENT, AT_LEAST, r"100 % \[35, 285\] .* seeds .* SAM's part"),
-        (UNCHANGED, GRADIENT, AT_LEAST, NO_CHANGE),
-        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, GRADIENT, NO_CHANGE),
-        (UNCHANGED | {"losses": (1.2, 1.2)}, GRADIENT, AT_LEAST, NO_CHANGE),
-        ({"sharp": 0.0}, GRADIENT, AT_LEAST, "could not be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", "no", "SAM twin clearly misses"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "no", "at most partly", "SAM twin clearly misses"),
-        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "unclear", "SAM twin is not shown .* seeds"),
-        ({"seeds": 1}, "unclear", "unclear", "One seed decides nothing: start with --seeds 5.$"),
-        ({"spread": False}, "no spread", "nothing to explain", "same test loss .* SAM has nothing to explain"),
+        ({"sharp": 2.0, "twin": 2.0}, "yes", "2.00 .* times as sharp as .* SAM twin reproduces 100 %"),
+        (UNCHANGED | {"apart": 0.1}, "at least partly", NO_CHANGE),
+        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", NO_CHANGE),
+        ({"twin": 0.8}, "partly", r"SAM twin clearly misses .* \(32 %"),
+        ({"twin": 0.4}, "yes", "SAM twin reproduces 132 %"),
+        ({"sharp": 0.94, "twin": 0.94}, "at least partly", r"SAM twin reproduces 100 % \[52, 193\]"),
+        ({"share": 0.51}, "at least partly", "SAM twin reproduces 100 %"),
+        ({"twin": 1.0, "apart": 0.1}, "partly", "SAM twin clearly misses"),
+        ({"share": -0.01}, "partly", "SAM twin reproduces 100 %"),
+        ({"twin": 1.0}, GRADIENT, "SAM twin clearly misses"),
+        ({"twin": 2.0}, GRADIENT, "SAM twin clearly misses"),
+        ({"twin": 0.1}, GRADIENT, r"SAM twin clearly misses .* \(332 %"),
+        ({"sharp": 0.96, "twin": 0.96}, AT_LEAST, r"SAM twin reproduces 100 % \[35, 285\]"),
+        (UNCHANGED, AT_LEAST, NO_CHANGE),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, NO_CHANGE),
+        (UNCHANGED | {"losses": (1.2, 1.2)}, AT_LEAST, NO_CHANGE),
+        ({"sharp": 0.0}, AT_LEAST, "could not be compared"),
+        ({"share": -0.5, "twin": 1.0}, "no", "SAM twin clearly misses"),
+        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "at most partly", "SAM twin clearly misses"),
+        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "SAM twin is not shown .* seeds"),
+        ({"seeds": 1}, "unclear", "One seed decides nothing: start with --seeds 5.$"),
+        ({"spread": False}, "nothing to explain", "same test loss .* SAM has nothing to explain"),
     ],
 )
-def test_the_answer_follows_from_both_confidence_limits(planted, verdict, conclusion, said):
+def test_the_answer_follows_from_both_confidence_limits(planted, conclusion, said):
     found = arm(**planted)
     answer = answer_of([found])
-    assert (found.verdict, found.conclusion) == (verdict, conclusion)
+    assert found.conclusion == conclusion
     assert re.search(said, answer), answer
 
 
@@ -133,7 +131,7 @@ def test_the_threshold_is_compared_with_the_sharpness_of_the_training_loss():
     found = changed(edge_lambda_max=8.0, edge_training_lambda_max=0.4)
     assert (found.values["lr_sharpness"].estimate, found.threshold) == (4.0, "below")
     assert rows_of(found)["training sharpness / stability threshold, halfway"] == ["0.30"]
-    assert changed(edge_lambda_max=8.0, explained_statistics="batch statistics").threshold == "unknown"
+    assert changed(edge_lambda_max=8.0, edge_training_lambda_max=None).threshold == "unknown"
 
 
 @pytest.mark.parametrize(
@@ -237,7 +235,7 @@ def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
         arms
     )
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
-    assert rows["SAM explains D-SGD"] == ["yes", "in the gradient only", "diverged"]
+    assert [one.conclusion for one in arms] == ["yes", "in the gradient only", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
     assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
     assert answer_of([ended]).startswith("No answer: the runs diverged.")
@@ -268,16 +266,9 @@ def test_a_result_that_is_decided_against_sam_asks_for_no_seeds(scatter, said):
     assert ("SAM" in found.seeds_needed) == (said == "is not shown")
 
 
-@pytest.mark.parametrize(
-    ("summary", "advised"),
-    [
-        ({"error": "", "diverged_twin": "spectral_sam"}, True),
-        ({"error": "Diverged: the twin spectral_sam is not finite after 3 steps"}, True),
-        ({"error": "Diverged: 4 of 4 replicas are not finite after 3 steps"}, False),
-    ],
-)
-def test_a_diverged_baseline_is_named(small, summary, advised):
-    ended = replace(arm_of(16, [], TWINS), diverged_twins=(upgrade_divergence(summary)["diverged_twin"],))
+@pytest.mark.parametrize(("twins", "advised"), [(("spectral_sam",), True), (("rotated",), False), ((), False)])
+def test_a_diverged_baseline_is_named(small, twins, advised):
+    ended = replace(arm_of(16, [], TWINS), diverged_twins=twins)
     assert any("baseline=False" in note for note in notes_of(Plan(small()), [ended], [])) == advised
 
 
@@ -299,7 +290,7 @@ def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
     pytest.importorskip("pandas")
     arms = {64: arm(), 128: arm_of(128, [], TWINS)}
     frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
-    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][4:-1]
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][3:-1]
     share = frame.loc[64, "gradient difference explained"]
     assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
     assert frame.loc[128].estimate.isna().all()

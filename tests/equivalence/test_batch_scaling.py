@@ -105,7 +105,7 @@ def test_a_distance_that_has_overflowed_is_left_out():
 )
 def test_a_limit_of_the_exponents_gets_a_note(small, largest, columns, seeds, said):
     smaller, larger = series(FIXED, (4, 1))
-    plan = Plan(small(task={"name": "digits", "train_size": 64}), seeds, (4, 32), gradient_variance=True)
+    plan = Plan(small(task={"name": "digits", "train_size": 64}), seeds, (4, 32))
     rows = [row | columns for row in history(0)]
     notes = " ".join(notes_of(plan, [smaller, replace(larger, batch=largest)], [rows]))
     assert (said in notes, "without replacement" in notes) == (True, largest == 32)
@@ -212,7 +212,7 @@ def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
     ],
 )
 def test_centralized_sgds_regulariser_is_withheld_for_other_steps(small, settings, is_measured):
-    plan = Plan(small(**settings), batches=(16, 64), gradient_variance=True)
+    plan = Plan(small(**settings), batches=(16, 64))
     assert any(isinstance(metric, GradientNoise) for metric in plan.first.metrics) == is_measured
 
 
@@ -248,19 +248,6 @@ def test_a_module_without_gradients_of_single_examples_keeps_its_answer(small, m
     found = dsgd.equivalence(small(model=model, steps=2), batches=[16, 32], **QUICK)
     assert (found.power.n, found.arms[16].values["power_centralized"].n) == (1, 0)
     assert any("no gradient of a single example" in note for note in found.notes)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
-def test_a_folder_without_gradient_variances_is_not_trained_again(small, tmp_path, monkeypatch):
-    asked = QUICK | {"batches": [16, 32], "out": tmp_path}
-    with monkeypatch.context() as release:
-        release.setattr("dsgd.study.equivalence.plan.steps_by_plain_sgd", lambda run: False)
-        before = dsgd.equivalence(small(steps=2), **asked)
-    folders = sorted(tmp_path.glob("runs/*"))
-    found = dsgd.equivalence(small(steps=2), **asked)
-    assert (sorted(tmp_path.glob("runs/*")), found.power) == (folders, before.power)
-    assert any("an earlier release began this folder" in note for note in found.notes)
 
 
 @pytest.mark.thorough

@@ -155,10 +155,10 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
 def test_centralized_training_in_disguise_has_nothing_to_explain(small):
     run = small("complete", model=realistic, algorithm="adapt_then_combine", optimizer="adamw", clip_norm=0.5, steps=2)
     found = dsgd.equivalence(run, seeds=1, points=1, examples=16, lr_factors=[], progress=False)
-    assert (found.arms[16].verdict, found.folder) == ("no spread", None)
+    assert (found.arms[16].conclusion, found.folder) == ("nothing to explain", None)
     assert ("the fair twin" in found.answer, "centralized" in found.answer) == (True, False)
     assert "at fixed weight scale" in found.answer
-    assert max(found.arms[16].values[f"distance_{twin}"].estimate for twin in ("centralized", "rotated")) < 1e-9
+    assert max(found.arms[16].values[f"distance_{twin}"].estimate for twin in ("fair_twin", "rotated")) < 1e-9
 
 
 @pytest.mark.slow

@@ -1,8 +1,5 @@
 """The equivalence's figures: test accuracy and loss, single runs for few seeds, and folders without curves."""
 
-import json
-import re
-import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -73,7 +70,7 @@ def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small,
 
     test = run.task.data.load().test
     labels = torch.from_numpy(test.y[:50])
-    for model, settings in (("dsgd", {}), ("centralized", {"algorithm": "centralized"})):
+    for model, settings in (("dsgd", {}), ("fair_twin", {"algorithm": "centralized"})):
         logits = dsgd.train(replace(run, steps=6, **settings)).model()(torch.from_numpy(test.x[:50]).double()).detach()
         loss = torch.nn.functional.cross_entropy(logits, labels)
         assert course[f"curve_loss_{model}"][6].estimate == pytest.approx(float(loss))
@@ -87,7 +84,8 @@ def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small,
         "centralized_",
         "average_direction_sam_",
     }
-    without = dsgd.train(Plan(run, 1, points=1, examples=16, baseline=True, extended=True).first).history[-1]
+    planned = Plan(run, 1, points=1, examples=16, baseline=True).first
+    without = dsgd.train(replace(planned, metrics=(Accuracy(every=0, replicas=False),))).history[-1]
     assert {name: rows[-1][name] for name in without} == without
 
     found.save_curves(tmp_path / "mine.svg")
@@ -111,41 +109,3 @@ def test_each_colour_is_one_model_and_exported_figures_have_no_sentences(monkeyp
     assert meanings == set(zip(COLOURS, ["D-SGD", "centralized", "SAM twin", "fair twin"], strict=False))
     assert lines[1].get_xydata() == pytest.approx(np.array([[4, 82.5], [2, 85], [1, 90]]))
     assert not [text for drawing in drawings for text in drawing.findobj(Text) if text.get_text().endswith(".")]
-
-
-def test_a_plan_without_curves_measures_the_accuracy_as_released(small):
-    assert Plan(small()).first.metrics[1] == Accuracy(every=0, replicas=False)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
-def test_a_released_folder_keeps_its_runs_and_verdicts_and_gets_a_note(dsgd_command, release):
-    shutil.copytree(Path(__file__).parents[1] / "released" / release / "folders" / "equivalence", "equivalence")
-    before = {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
-    (then,) = json.loads(Path("equivalence/equivalence.json").read_text("utf-8"))["arms"]
-    status, out, err = dsgd_command("resume", "equivalence", "--json")
-    assert status == 0, err
-    assert before == {path: path.read_bytes() for path in Path("equivalence").glob("runs/*/*.jsonl")}
-    assert re.search(f"runs of dsgd {release[:3]}.* with the fair twin", json.loads(out)["notes"][0])
-    assert ("only final values" in Path("equivalence/report.html").read_text("utf-8")) == (release != "0.5.0")
-    for verdict in ("verdict", "generalisation", "flatness", "seeds_needed") & then.keys():
-        assert json.loads(out)["arms"][0][verdict] == then[verdict]
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
-def test_a_sweep_of_0_4_with_scaled_learning_rates_is_not_trained_again(small, tmp_path, monkeypatch):
-    runs = dsgd.grid(lambda lr: small(n=2, lr=lr, steps=1), lr=[0.1])
-    asked = QUICK | {"batches": [4, 16], "rate": "scaled", "out": tmp_path}
-    with monkeypatch.context() as release:
-        release.setattr(
-            "dsgd.study.equivalence.plan.Plan",
-            lambda run, curves, final_models, gradient_variance, lr_factors, **options: Plan(
-                run, scales_schedule=True, **options
-            ),
-        )
-        dsgd.equivalence(runs, **asked)
-    folders = sorted(tmp_path.glob("runs/*"))
-    assert [one.lr for one in dsgd.equivalence(runs, **asked).arms.values()] == [0.05, 0.2]
-    assert sorted(tmp_path.glob("runs/*")) == folders

@@ -37,7 +37,7 @@ def test_five_seeds_are_consistent_with_twenty(name, tmp_path):
     histories, random = [*dsgd.load_runs(tmp_path).values()], Random(0)
     arms = [arm_of(128, random.sample(histories, 5), whole.twins) for _ in range(100)]
     answers = Counter(arm.conclusion for arm in arms)
-    print(name, whole.conclusion, answers, "by lower limits alone:", Counter(arm.verdict for arm in arms))
+    print(name, whole.conclusion, answers)
 
     assert sum(ALLOWS[arm.conclusion] >= ALLOWS[whole.conclusion] for arm in arms) >= 90
     assert answers["unclear"] <= 10  # which is consistent with everything
@@ -46,5 +46,3 @@ def test_five_seeds_are_consistent_with_twenty(name, tmp_path):
     elif name == "non-iid":  # here a yes would be wrong
         assert "yes" not in ALLOWS[whole.conclusion]
         assert not answers["yes"]
-    else:  # these runs are hard: read as an answer, the lower bound would fail
-        assert sum(arm.verdict == whole.verdict for arm in arms) < 90

@@ -42,7 +42,6 @@ def gaining(gain, examples=360, **planted):
         (0.0, {"examples": 299}, "unclear", "not clearly different"),
         (0.01, {"disagreement": 0.2}, "unclear", "not clearly different from centralized SGD's (+1.0 ± 2.1 points"),
         (0.01, {"disagreement": 0.2, "examples": 10_000}, "better", "(+1.0 ± 0.4 points"),
-        (0.01, {"disagreement": 0.2, "examples": 0}, "better", "(+1.0 ± 0.2 points"),  # as in a released folder
         (0.0, {"loss": 0.4, "classes": False}, "better", "test loss is lower than centralized SGD's (-0.1"),
         (0.2, {"trained": (0.3, 2.2)}, "centralized failed", ", centralized SGD failed to train in 5 of 5 seeds"),
         (-0.2, {"trained": (2.9, 0.3)}, "D-SGD failed", "D-SGD failed to train"),
@@ -155,7 +154,7 @@ def test_many_seeds_keep_students_interval():
 def test_the_difference_is_paired():
     gains = [0.02 + noise for noise in NOISE]
     found = arm([history(seed, accuracy=0.4 + 0.1 * seed, gain=gain) for seed, gain in enumerate(gains)])
-    assert found.values["test_accuracy_dsgd"].lo < found.values["test_accuracy_centralized"].estimate
+    assert found.values["test_accuracy_dsgd"].lo < found.values["test_accuracy_fair_twin"].estimate
     difference = found.values["accuracy_difference"]
     assert (difference.lo, difference.hi) == pytest.approx(stats.ttest_1samp(gains, 0).confidence_interval())
     assert found.generalisation == "better"
@@ -172,7 +171,7 @@ def test_a_lead_that_may_be_chance_asks_for_seeds_last(gains):
 def test_no_number_is_promised_where_no_feasible_one_would_decide():
     found = arm([history(seed, gain=0.1 * (-1) ** seed) for seed in range(10)])
     assert found.seeds_needed["generalisation"] is None
-    assert answer_of([found]).endswith("Even 100 seeds may not decide the test result.")
+    assert answer_of([found]).endswith("Even 100 seeds may not decide the test result on 360 examples.")
 
 
 def test_seeds_that_diverge_raise_the_number_and_are_mentioned():

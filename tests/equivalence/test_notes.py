@@ -8,7 +8,7 @@ from dsgd.study.equivalence.notes import _of_scale
 
 
 def found_with(notes):
-    arms = {32: Arm(32, "unclear", {}, {}, ("centralized", "average_direction_sam"))}
+    arms = {32: Arm(32, {}, {}, ("centralized", "average_direction_sam"))}
     table = Table("Numbers", ["quantity", "value"], [["share", "0.5"]], "A caption")
     return Found("An answer.", "A setting", {}, arms, None, table, Figure("A figure", "<svg/>"), notes)
 

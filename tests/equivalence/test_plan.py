@@ -50,14 +50,17 @@ def test_batches_are_totals_and_the_rate_is_fixed_or_scaled(small, rate):
 )
 def test_any_schedule_follows_the_batch_size_by_the_option_or_by_the_run(small, schedule, rate, scaling, factors):
     unscaled = small(learning_rate=schedule)
-    runs = Plan(small(learning_rate=schedule, lr_scaling=scaling), 1, (4, 64), rate, curves=True).runs
+    runs = Plan(small(learning_rate=schedule, lr_scaling=scaling), 1, (4, 64), rate).runs
     for (one,), factor in zip(runs.values(), factors, strict=True):
         assert [one.when(t).lr for t in range(20)] == pytest.approx([factor * unscaled.when(t).lr for t in range(20)])
 
 
 def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
-    ((run,),) = Plan(small(twins=["own_spread", "centralized"]), seeds=1).runs.values()
-    assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
+    ((run,),) = Plan(small(twins=["own_spread", "centralized"], fair_twins=False), seeds=1).runs.values()
+    assert (run.fair_twins, twin_names(run.twins)) == (
+        True,
+        ("centralized", "rotated", "own_spread", "antithetic_rotation"),
+    )
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def tensors(split):
 def test_a_rival_is_a_plain_loop_on_the_total_batch(small, settings, optimizer, options):
     module = net((), 10).double()
     run = small(task=SHARDED, model=module, batch_size="full", lr=0.02, steps=3, **settings)
-    rivals = Plan(run, 1, examples=4, final_models=True, lr_factors=(2,)).rivals["full"]
+    rivals = Plan(run, 1, examples=4, lr_factors=(2,)).rivals["full"]
     assert [*rivals] == [1, 2]
     last = dsgd.train(rivals[2][0]).history[-1]
 

@@ -33,7 +33,7 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, mon
     for arm in found["arms"]:
         cells = f"{arm['settings']['topology']} & {100 * arm['values']['share']['estimate']:.0f} \\%"
         assert cells in Path("swept/answer.tex").read_text("utf-8")
-        accuracies = (100 * arm["values"][f"test_accuracy_{model}"]["estimate"] for model in ("dsgd", "centralized"))
+        accuracies = (100 * arm["values"][f"test_accuracy_{model}"]["estimate"] for model in ("dsgd", "fair_twin"))
         assert "{:.1f} \\% & {:.1f} \\%".format(*accuracies) in Path("swept/answer.tex").read_text("utf-8")
     assert len([*Path("swept/runs").glob("centralized*")]) == 2  # both topologies share them
     table = dsgd_command("table", "swept")[1]

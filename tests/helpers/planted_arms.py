@@ -5,9 +5,9 @@ from dataclasses import replace
 from itertools import product
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.final_models import with_final_models
-from dsgd.study.equivalence.findings import arm_of
-from dsgd.study.equivalence.upgrade import judge_arm, upgrade_history
+from dsgd.study.equivalence.comparison import compared
+from dsgd.study.equivalence.final_models import EXAMPLE_COLUMNS, with_final_models
+from dsgd.study.equivalence.findings import DSGD, arm_of, column_of
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -73,16 +73,30 @@ def history(
     return rows
 
 
+def completed(history):
+    """Add the columns that follow from the planted ones for a model without normalization."""
+    rows = []
+    for row in history:
+        unresolved = "sampling" if row.get("explained_own_shards") else "rounding"
+        usual = {"edge_scale": "plain", "explained_unresolved": unresolved}
+        usual["edge_training_predicted"] = row.get("edge_predicted")
+        usual["edge_training_lambda_max"] = row.get("edge_lambda_max")
+        rows.append(usual | row)
+    for model, (measure, scores) in product((DSGD, TWINS[0]), EXAMPLE_COLUMNS.items()):
+        rows[-1].setdefault(column_of(scores, model), [rows[-1][column_of(f"test_{measure}", model)]] * 2)
+    return rows
+
+
 def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), **fields):
     """`rivals` has the histories by factor, with None for a seed that diverged."""
-    histories = [*map(upgrade_history, histories)]
+    histories = [*map(completed, histories)]
     by_seed = dict(zip(seeds or range(len(histories)), histories, strict=True))
     finished = {
-        factor: {seed: upgrade_history(rows) for seed, rows in enumerate(own) if rows}
+        factor: {seed: completed(rows) for seed, rows in enumerate(own) if rows}
         for factor, own in (rivals or {}).items()
     }
-    found = replace(arm_of(batch, histories, twins, diverged, seeds), lr=0.5, **fields)
-    return judge_arm(with_final_models(found, by_seed, finished))
+    found = replace(arm_of(batch, histories, twins, diverged, seeds), lr=0.5, **{"test_examples": 360} | fields)
+    return compared(with_final_models(found, by_seed, finished))
 
 
 def in_sweep(arms, settings, batches):

@@ -23,12 +23,14 @@ from dsgd.config.typed_settings import TypedSettings
 from dsgd.errors import bad_value
 from dsgd.recording.stored.opening import open_run
 from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
+from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
 from dsgd.study.equivalence.found import Found, in_text
 from dsgd.study.equivalence.measure import EquivalenceJob, estimate
-from dsgd.study.equivalence.upgrade import default_folder
 from dsgd.study.sweeps.jobs import check_job, execute
+from dsgd.training.provenance import fingerprint
 from dsgd.training.provenance.plugins import named
+from dsgd.training.run import Run
 from dsgd.training.validation.data_line import data_lines
 
 LR_FACTORS = "0.5,1,2"
@@ -70,6 +72,11 @@ def answer(
     output.show(asdict(cost) | largest | {"folder": str(folder)}, str(cost), as_json)
 
 
+def default_folder(name: str, run: Run) -> Path:
+    """Return the folder that an equivalence of this run has unless the user names one."""
+    return RUNS / valid_name(f"equivalence-{name[:70]}-{fingerprint.key(run)[:8]}")
+
+
 def job_of(settings: TypedSettings, points: Sequence[Point], options: dict[str, Any]) -> EquivalenceJob:
     """Return the job for each setting of a sweep, or for the only one."""
     runs = {}
@@ -99,7 +106,7 @@ def show(as_json: bool, found: Found) -> None:
     """Print the answer. Raise typer.Exit if all runs diverged."""
     summary = found.summary()
     output.show(summary, in_text(summary, named()), as_json)
-    if all(arm.verdict == "diverged" for arm in found.arms.values()):
+    if all(arm.conclusion == "diverged" for arm in found.arms.values()):
         raise typer.Exit(1)
 
 

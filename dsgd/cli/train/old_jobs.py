@@ -1,6 +1,5 @@
 """Build the job of a folder without job.json from the command that dsgd 0.5 or earlier has stored."""
 
-import shlex
 from argparse import ArgumentError, ArgumentParser
 from collections.abc import Sequence
 from dataclasses import replace
@@ -8,9 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.cli.options import read_settings
-from dsgd.cli.train import equivalence, study, sweep, tune
+from dsgd.cli.train import study, sweep, tune
 from dsgd.config.overrides import with_overrides
-from dsgd.config.sweeps import key_of
 from dsgd.errors import ConfigError
 from dsgd.recording.stored.kept_defaults import with_defaults
 from dsgd.storage.run_index import Request
@@ -18,9 +16,9 @@ from dsgd.study.runner import StudyJob
 from dsgd.study.sweeps.jobs import Job
 
 # The options of those commands, and the defaults that they had
-NUMBERS = {"workers": 0, "checkpoint-every": 0, "seed": None, "widen": 4, "seeds": 5, "points": 4, "examples": 256}
-TEXTS = ("out", "plugin", "model", "data", "loss", "preset", "search", "maximize", "minimize", "confirm-on", "batches")
-FLAGS = ("sweep", "no-csv", "skip-unsupported", "orders", "borrow-preconditioner", "no-baseline")
+NUMBERS = {"workers": 0, "checkpoint-every": 0, "seed": None, "widen": 4}
+TEXTS = ("out", "plugin", "model", "data", "loss", "preset", "search", "maximize", "minimize", "confirm-on")
+FLAGS = ("sweep", "no-csv", "skip-unsupported")
 FORMER_DEFAULTS = {"cifar10_ring": ["equal_sizes=false"]}  # of studies that have been corrected since
 
 
@@ -46,8 +44,6 @@ def old_job(words: Sequence[str], folder: Path, request: Request) -> tuple[Job[A
     for index, point in enumerate(points):
         run = with_defaults(point.config.run, {}, [entry.config for entry in request.entries])
         points[index] = replace(point, config=replace(point.config, run=run))
-    if words[1] == "equivalence":
-        return equivalence.job_of(settings, points, options), execution
     if words[1] == "tune":
         return tune.job_of(settings, points, skipped, options), execution
     return sweep.job_of(settings, points, skipped), execution
@@ -57,27 +53,14 @@ def _parse(words: Sequence[str], folder: Path) -> dict[str, Any]:
     parser = ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
     for name, default in NUMBERS.items():
         parser.add_argument(f"--{name}", type=int, default=default)
-    for name in (*TEXTS, "rate", "lr-factors"):
+    for name in TEXTS:
         parser.add_argument(f"--{name}")
     for name in FLAGS:
         parser.add_argument(f"--{name}", action="store_true")
     parser.add_argument("--validation", type=float)
     parser.add_argument("--track", action="append", default=[])
-    parser.set_defaults(rate="fixed", lr_factors=equivalence.LR_FACTORS)
     try:
         options, arguments = parser.parse_known_args(words[2:])
     except ArgumentError as error:
         raise ConfigError(f"{folder}: got a damaged command; {error}") from None
     return vars(options) | {"arguments": arguments}
-
-
-def ignored_overrides(words: Sequence[str], request: Request) -> str:
-    """Name the overrides that dsgd 0.4 ignored, since their component came after them; empty if there are none."""
-    ignored = []
-    for index, word in enumerate(words):
-        components = tuple(f"{key_of(later)}." for later in words[index + 1 :] if "=" in later)
-        if "=" in word and word.startswith(components):
-            ignored.append(word)
-    if request.directory or not ignored:
-        return ""
-    return f"dsgd 0.4 ignored {shlex.join(ignored)}; continue by: {shlex.join(w for w in words if w not in ignored)}"

@@ -18,7 +18,7 @@ from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, rebuildabl
 from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.cli.train import equivalence, tune
 from dsgd.cli.train.jobs import execution_of, job_errors
-from dsgd.cli.train.old_jobs import ignored_overrides, old_job
+from dsgd.cli.train.old_jobs import old_job
 from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.study import show as show_study
 from dsgd.cli.train.study import split_backend
@@ -41,6 +41,7 @@ from dsgd.storage.run_folder import jsonable, unit_of
 from dsgd.storage.run_index import JOB, Request, read_job, refuse_reserved
 from dsgd.study.analysis.keys import Key
 from dsgd.study.discovery import find_study
+from dsgd.study.equivalence.stored_answer import refuse_lacking_metrics
 from dsgd.study.job_kinds import KINDS
 from dsgd.study.run_store import (
     LENGTHS,
@@ -83,6 +84,8 @@ def resume_all(
     refuse_other_settings(overrides, changeable)
     refuse_busy(folder)
     refuse_reserved(folder)
+    if kind == "equivalence":
+        refuse_lacking_metrics(folder)
     resume = Resume(folder, kind, overrides, track, only)
     requests, _ = read_requests(folder / KINDS[kind].subfolder)
     if split_download(overrides)[0]:
@@ -145,7 +148,7 @@ class Resume:
         job, options = None, last.options
         if record := read_job(store, last):
             job = self._restore(record.description, f"{last.place_in(store) / JOB}: got a damaged job; {remedy}")
-        elif words:
+        elif words and self.kind != "equivalence":
             job, options = old_job(words, self.folder, last)
         if job is None and self.kind == "tuning":
             raise ConfigError(f"{self.folder}: got a tuning that needs the code of your program; {remedy}")
@@ -154,9 +157,9 @@ class Resume:
         source = ", ".join(last.configs) or next((word for word in words[2:3] if Path(word).is_file()), "its job")
         # A tuning or a study requests its runs in several rounds, but an equivalence all at once.
         rounds = [last] if self.kind == "equivalence" else requests
-        recorded = RecordedRounds(store, rounds, remedy, source, ignored_overrides(words, last))
+        recorded = RecordedRounds(store, rounds, remedy, source)
         recorded.defaults = record.defaults if record else {}
-        # With more steps, a sweep of dsgd 0.3 asks for new runs.
+        # With more steps, a sweep without an index asks for new runs.
         outcome = execute(
             job, self.folder, self._execution(options, words, last), recorded=None if self.is_longer else recorded
         )

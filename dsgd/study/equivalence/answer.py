@@ -215,7 +215,7 @@ def _how_sharp(ratio: Interval, flatness: str) -> str:
 
 def _sam(arm: Arm) -> list[str]:
     """Say how much the SAM twin reproduces of the difference in sharpness between D-SGD and the fair twin."""
-    if arm.verdict == "no spread":
+    if arm.conclusion == NOTHING and "share" not in arm.missing:
         return ["SAM has nothing to explain, because the replicas were equal"]
     if arm.conclusion == NOTHING:
         return ["SAM has nothing to explain, as for a quadratic loss"]
@@ -412,7 +412,7 @@ def _seed_advice(arms: Sequence[Arm], place: Place) -> str:
         if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
             return f"too few seeds leave {question} open: try --seeds {min(total or NEXT_SEEDS, NEXT_SEEDS)}"
         if total is None:
-            if name == "generalisation" and undecided[0].test_examples:
+            if name == "generalisation":
                 question += f" on {_span([arm.test_examples for arm in undecided], ',')} examples"
             return f"even {most_feasible(trained)} seeds may not decide {question}{place(undecided)}"
         nearest = [arm for arm in undecided if arm.seeds_needed[name] == total]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from statistics import fmean
 
@@ -63,7 +63,7 @@ def sam_outcome(arm: Arm) -> str:
     return "unclear"
 
 
-def compared(arm: Arm, sam_question: Callable[[Arm], Iterator[Question]] = _open_share) -> Arm:
+def compared(arm: Arm) -> Arm:
     """Return the arm with its `generalisation`, `flatness` and `seeds_needed`."""
     if not arm.seeds:
         return replace(arm, generalisation="diverged")
@@ -75,7 +75,7 @@ def compared(arm: Arm, sam_question: Callable[[Arm], Iterator[Question]] = _open
     trained = arm.seeds + len(arm.diverged)
     questions = [*_open_flatness(arm)]
     if sam_outcome(arm) != MISSES:
-        questions += sam_question(arm)
+        questions += _open_share(arm)
     needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in questions}
     arm = replace(arm, seeds_needed=needed)
     return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
@@ -246,8 +246,7 @@ def _with_test_advice(arm: Arm, trained: int) -> Arm:
     whole_error = value_of(arm, f"{measure}_difference_vs_{model}").half_width or 0.0
     error = math.sqrt(max(0.0, whole_error**2 - _error_of_seeds(arm, model, measure) ** 2))
     # Fewer seeds tell too little of the examples' variance to blame the test set.
-    can_blame = arm.test_examples > 0 and len(gains) >= FEW_SEEDS
-    if can_blame and chance_to_decide(gains, regions, 100 * MOST_SEEDS, error) < 0.5:
+    if len(gains) >= FEW_SEEDS and chance_to_decide(gains, regions, 100 * MOST_SEEDS, error) < 0.5:
         return replace(arm, limited_by_test_set=True, seeds_needed={"generalisation": None, **arm.seeds_needed})
     if "worse" in unbeaten.values():  # no number of seeds would make D-SGD the better one
         return arm
@@ -269,7 +268,7 @@ def _margin(arm: Arm, model: str, measure: str) -> float:
     """Return the difference within which two test results count as equal; 0 if the test set cannot resolve it."""
     if measure == "loss":
         return LOSS_MARGIN * abs(value_of(arm, f"test_loss_{model}").estimate or 0.0)
-    if 0 < arm.test_examples * ACCURACY_MARGIN < UNSEEN:
+    if arm.test_examples * ACCURACY_MARGIN < UNSEEN:
         return 0.0
     return ACCURACY_MARGIN
 

@@ -14,7 +14,7 @@ from dsgd.reports.paper import CUT_BAND, Panel, draw_for_page, drawn, explanatio
 from dsgd.reports.plots import Series
 from dsgd.statistics import FEW_SEEDS
 from dsgd.study.equivalence.comparison import has_accuracy
-from dsgd.study.equivalence.findings import DSGD, Arm, seed_values
+from dsgd.study.equivalence.findings import Arm
 from dsgd.study.equivalence.tables import has_batches, models_of
 
 TITLE = "D-SGD, centralized training and SAM on the test set"
@@ -28,9 +28,7 @@ def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
     """Draw the panels for a page. `sampled` says that the curves use only a part of the test set."""
     sentences = ["D-SGD is the average of the nodes' models. The SAM twin perturbs with their covariance."]
     sentences.append("Where the curves coincide, the last in the legend hides the others.")
-    if not any(f"curve_loss_{DSGD}" in arm.course for arm in arms):
-        sentences.append("These runs have only final values.")
-    elif sampled:
+    if sampled:
         sentences.append("The curves use a fixed sample of the test set. The answer and the table use all of it.")
     if any(1 < arm.seeds < FEW_SEEDS for arm in arms):
         sentences.append("Thin lines and small dots are single seeds.")
@@ -92,12 +90,10 @@ def _series(arms: Sequence[Arm], place: int, name: str) -> list[Series]:
 
 
 def _points(arm: Arm, name: str, model: str) -> Points:
-    """Return each seed's curve, or its last point if the plan has no `curves`."""
-    if not arm.seeds:
-        return []
+    """Return each seed's curve; none for a model that has diverged in all seeds."""
     curve = f"curve_{name}_{model}"
     if curve not in arm.course:
-        return [(max(arm.course["edge"]), seed_values(arm, f"test_{name}_{model}"))]
+        return []
     # All models are equal at step 0, and so poor that the axis would hide how they differ later.
     steps = [step for step in arm.course[curve] if step > 0]
     return [(step, [course.get(curve, {}).get(step) for course in arm.course_by_seed.values()]) for step in steps]

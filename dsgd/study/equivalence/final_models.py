@@ -1,7 +1,7 @@
 """Measure D-SGD's final model against its rivals and its fair twin, paired by seed and by test example.
 
-The released values of an arm compare with the fair twin, over seeds alone and at the trained scale. The values added
-here are those that the answer uses.
+The values of `findings` compare with the fair twin, over seeds alone and at the trained scale. The values added here
+are those that the answer uses.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ def _with_differences(arm: Arm, dsgd: _Model, name: str, other: _Model) -> Arm:
 
         in_test = _differences(dsgd, other, f"test_{measure}")
         mean: Mean = paired_interval
-        if in_test and arm.test_examples:
+        if in_test:
             by_example = dsgd.example_scores(measure, in_test) - other.example_scores(measure, in_test)
             unseen = UNSEEN / arm.test_examples if measure == "accuracy" else 0.0
             mean = partial(difference_interval, error=error_of_test_set(by_example, arm.test_examples), unseen=unseen)

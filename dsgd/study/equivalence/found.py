@@ -31,7 +31,6 @@ from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure, figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
 from dsgd.study.equivalence.tables import batch_table, overviews_of, quantities_of
-from dsgd.study.equivalence.upgrade import overview_in
 from dsgd.study.report import prose
 
 if TYPE_CHECKING:
@@ -140,7 +139,7 @@ class Found:
             lines, _, caption = str(batch_table([*self.arms.values()])).rpartition("\n\n")
             found["batch_table"] = f"{lines}\n{fill(caption, WIDTH)}".replace("−", "-")
         for arm in found["arms"]:
-            del arm["labels"], arm["_main_table"]  # the table has them
+            del arm["_main_table"]  # the table has its rows
         return found
 
     def to_dataframe(self) -> pd.DataFrame:
@@ -357,6 +356,14 @@ def _broken(summary: Mapping[str, Any]) -> list[str]:
     return [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
 
 
+def _overview(summary: Mapping[str, Any]) -> str:
+    """Return the main numbers of a summary, or the whole table of a stored one that has no `overview`."""
+    if "overview" in summary:
+        return summary["overview"]
+    widths = [max(map(len, column)) for column in zip(*summary["table"], strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in summary["table"])
+
+
 def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
     def listed(title: str, items: list[str]) -> str:
         return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
@@ -364,7 +371,7 @@ def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
     broken = _broken(summary)
     answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
     parts = [answer, summary["batch_table"]] if "batch_table" in summary else [answer]
-    parts += [f"{SAM_TWIN}\n{fill(summary['setting'], WIDTH)}", overview_in(summary)]
+    parts += [f"{SAM_TWIN}\n{fill(summary['setting'], WIDTH)}", _overview(summary)]
     parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
     if len(summary["notes"]) == 1:
         parts.append(fill(f"Note: {summary['notes'][0]}", WIDTH, subsequent_indent="  "))

@@ -30,7 +30,7 @@ from dsgd.study.equivalence.findings import (
     middle_in_words,
     value_of,
 )
-from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED, Total
+from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, Total
 from dsgd.study.equivalence.power import most_feasible
 
 Columns = dict[tuple[str, str], list[list[str]]]  # by the two lines of the head: each arm's lines
@@ -148,7 +148,7 @@ def common_reference(arms: Sequence[Arm]) -> str:
 
 def reference_label(arms: Sequence[Arm]) -> str:
     """Return the reference's label."""
-    return arms[0].labels[FAIR_TWIN] if common_reference(arms) == THE_FAIR_TWIN else "centralized"
+    return "fair twin" if common_reference(arms) == THE_FAIR_TWIN else "centralized"
 
 
 def scale_of(arms: Sequence[Arm]) -> str:
@@ -157,11 +157,6 @@ def scale_of(arms: Sequence[Arm]) -> str:
     if len(scales) > 1:
         return " at mixed weight scales"
     return SCALES[min(scales, default="plain")]
-
-
-def brackets_of(arms: Sequence[Arm]) -> str:
-    """Say what the confidence intervals cover."""
-    return BOTH_ERRORS if arms[0].test_examples else BRACKETS
 
 
 def has_batches(arms: Sequence[Arm]) -> bool:
@@ -269,8 +264,11 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     add_models("training loss", "train_loss", digits, ("D-SGD", reference) if by_loss else ())
     add_differences("D-SGD minus {}, in training loss", "train_loss_difference", digits)
     twin = "fair twin" if "fair twin" in models else reference
-    add(f"distance from D-SGD: {twin}", f"distance_{CENTRALIZED}", digits)
-    add_models("distance from D-SGD", "distance", digits)
+    add(f"distance from D-SGD: {twin}", f"distance_{FAIR_TWIN}", digits)
+    for model, names in models.items():
+        if model != twin:
+            distances = [value_of(arm, f"distance_{name}") for arm, name in zip(arms, names, strict=True)]
+            add(f"distance from D-SGD: {model}", distances, digits)
     paths = [MISSING if arm.conclusion == NOTHING else value_of(arm, "antithetic_path_share") for arm in arms]
     add("distance explained, by the antithetic twin", paths, percent)
     add("SAM's regulariser, mean over the training", "regulariser", digits)
@@ -301,10 +299,7 @@ def _test_result(arm: Arm) -> str:
 
 def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
     """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
-    labels = arms[0].labels
-    rows = [[labels["generalisation"], *map(_test_result, arms)], [labels["flatness"], *(arm.flatness for arm in arms)]]
-    if "conclusion" in labels:
-        rows.append([labels["conclusion"], *(arm.conclusion for arm in arms)])
+    rows = [["D-SGD's test result", *map(_test_result, arms)], ["D-SGD's final model", *(arm.flatness for arm in arms)]]
     main = []
     for question in dict.fromkeys(question for arm in arms for question in arm.seeds_needed):
         rows.append([f"seeds needed in all: {question}", *(_seeds_needed(arm, question) for arm in arms)])
@@ -345,8 +340,8 @@ def overviews_of(arms: Sequence[Arm]) -> list[PaperTable]:
     if has_batches(arms):
         names["total", "batch"] = [[str(arm.batch)] for arm in arms]
     tables = [
-        _by_arm(names | _test_columns(arms), f"{ACCURACY_CAPTION} {brackets_of(arms)}"),
-        _by_arm(names | _difference_columns(arms), f"{ACCURACY_CAPTION} {brackets_of(arms)}"),
+        _by_arm(names | _test_columns(arms), f"{ACCURACY_CAPTION} {BOTH_ERRORS}"),
+        _by_arm(names | _difference_columns(arms), f"{ACCURACY_CAPTION} {BOTH_ERRORS}"),
         _by_arm(names | _sam_columns(arms), _caption(arms)),
     ]
     one_per_setting = [*{setting_of(arm): arm for arm in arms}.values()]
@@ -443,7 +438,7 @@ def _by_arm(columns: Columns, caption: str) -> PaperTable:
 
 def _caption(arms: Sequence[Arm]) -> str:
     _, when = middle_in_words(arms)
-    return f"{CAPTION.format(when=when.capitalize(), scale=scale_of(arms))} {brackets_of(arms)}"
+    return f"{CAPTION.format(when=when.capitalize(), scale=scale_of(arms))} {BOTH_ERRORS}"
 
 
 def _entry(text: str) -> Entry:
@@ -454,4 +449,4 @@ def _entry(text: str) -> Entry:
 def with_main_table(arm: Arm) -> Arm:
     """Return an arm that displays its two verdicts and its main numbers."""
     table, main = table_of([arm])
-    return replace(arm, _main_table=Table("", table.columns, [*table.rows[:2], *main], brackets_of([arm])))
+    return replace(arm, _main_table=Table("", table.columns, [*table.rows[:2], *main], BOTH_ERRORS))

@@ -43,7 +43,7 @@ ROWS: dict[str, dict[str, Any]] = {
     "relay_sgd on a star of 2,000": STAR | {"n": 2000},
     "momentum in float64": WIDE | {"optimizer": MOMENTUM, "dtype": "float64"},
     "micro-batches and clipping": WIDE | {"batch_size": 128, "micro_batch_size": 32, "clip_norm": 1.0},
-    "twins": WIDE | {"twins": ["centralized", "rotated", "sam"]},
+    "twins": WIDE | {"twins": ["centralized", "rotated", "sam"], "fair_twins": False},
     "gsam with exact_diffusion": WIDE | {"gradient": "gsam", "algorithm": "exact_diffusion"},
     "uneven mini-batches": WIDE | {"task": {"name": "digits", "partition": "dirichlet"}, "batch_size": 180},
     "256 replicas": WIDE | {"model": {"name": "mlp", "widths": [400, 400]}, "n": 256, "batch_size": 4},

@@ -22,6 +22,7 @@ from .speed import advancing, simulation_of, timed
 from .workloads import Step, Workload
 
 SECONDS = 6.0  # for each method
+LEFT_OUT = ("spectral_sam", "dp_sgd", "decor")  # their steps are no multiple of the plain one
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,7 @@ class Cost:
 
 
 METHODS: dict[str, Cost] = {
-    **{name: Cost(kind()) for name, kind in GRADIENTS.items()},
+    **{name: Cost(kind()) for name, kind in GRADIENTS.items() if name not in LEFT_OUT},
     "plain": Cost(Plain(), 1),
     "random_direction": Cost(GRADIENTS["random_direction"](), 1),
     "average_direction": Cost(GRADIENTS["average_direction"](), 1),

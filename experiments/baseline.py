@@ -124,6 +124,7 @@ presets = {"smoke": Settings(1, 10, held_out=False, **TINY), "standard": Setting
 def runs(settings: Settings) -> dict[Key, Run]:
     """Return a run with both twins for each cell, seed by seed."""
     found = {}
+    twins = ("centralized", "spectral_sam")
     for seed, (part, cells) in product(range(settings.seed, settings.seed + settings.seeds), settings.cells().items()):
         for name, cell in cells.items():
             given, steps = {"task": Task(settings.data)} | cell, cell["steps"]
@@ -131,7 +132,7 @@ def runs(settings: Settings) -> dict[Key, Run]:
             metrics: list[Metric] = [Accuracy(every=0, replicas=False), edge]
             metrics += [Explained(settings.examples // 2, every=max(1, steps // 4))] if part == SHARDED else []
             given |= {"learning_rate": Cosine(given.pop("lr"), warmup=steps // 10), "metrics": metrics, "seed": seed}
-            found[Key(part=part, cell=name, seed=seed)] = Run(twins=("centralized", "spectral_sam"), **given)
+            found[Key(part=part, cell=name, seed=seed)] = Run(twins=twins, fair_twins=False, **given)
     return found
 
 

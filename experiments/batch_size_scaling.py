@@ -198,6 +198,7 @@ def _run(settings: Settings, method: str, n: int, batch: int, lr: float, seed: i
         topology=Static(Topology(graph, n)),
         algorithm=order,
         twins=(WeightDiversity(), Plain()) if method == FIRST else (),
+        fair_twins=False,
         batch_size=batch,
         learning_rate=Constant(lr),
         steps=settings.steps,

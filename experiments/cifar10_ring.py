@@ -66,7 +66,7 @@ class Settings:
     warmup_epochs: int = 5
     lrs: tuple[float, ...] = (0.2, 0.4, 0.8, 1.6)
     widen: int = 2  # the most rates that tuning adds for a method
-    equal_sizes: bool = True  # as in the authors' code; false reuses the runs of dsgd 0.5 and earlier
+    equal_sizes: bool = True  # as in the authors' code
 
     def __post_init__(self) -> None:
         check_lists(alphas=self.alphas, lrs=self.lrs)

@@ -38,6 +38,10 @@ from topologies.spectral import Order
 question = "Is the spread of the replicas under gradient noise the one that linear theory gives for the graph?"
 
 ORDERS: tuple[Order, Order] = ("consensus", "adapt_then_combine")
+GRAPHS = (
+    *("ring", "path", "star", "complete", "grid", "torus", "hypercube", "binary_tree", "exponential"),
+    *("exponential_undirected", "random_regular", "erdos_renyi", "watts_strogatz", "random_geometric", "barbell"),
+)
 RELAXATIONS, SETTLING = 60, 10  # of the slowest graph mode; those at the start are not counted
 SYMBOLS = {
     "Xi": "covariance of the replicas' deviations from their mean; its trace is the squared consensus distance",
@@ -52,7 +56,7 @@ class Settings:
 
     seeds: int = 5
     seed: int = 100
-    graphs: tuple[str, ...] = tuple(topologies.GRAPHS)
+    graphs: tuple[str, ...] = GRAPHS
     n: int = 16
     dimension: int = 1000
 

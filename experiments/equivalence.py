@@ -196,6 +196,7 @@ def _path(settings: Settings, gradients: str, seed: int, lr: float) -> Run:
         dtype="float64",
         metrics=(Consensus(),),
         twins=(WeightDiversity(samples=0), Plain()),
+        fair_twins=False,
     )
 
 

@@ -214,6 +214,7 @@ def _run(
         measure_every=max(1, steps // settings.epochs),
         metrics=(accuracy, Curvature(settings.examples, probes=0, every=steps // 2)) if final else (accuracy,),
         twins=beside,
+        fair_twins=False,
         **knobs,
     )
 

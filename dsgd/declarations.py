@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _ABSENT = object()
 
-# In the metadata of a field that a released component has gained: the value that changes no digest of a user's code
+# In the metadata of a field that stored digests lack: the value at which the field stays out of a digest
 FIRST_VALUE = "dsgd_first_value"
 
 

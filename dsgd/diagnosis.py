@@ -1,6 +1,6 @@
 """Tell from a run's evaluations that it failed to learn or that its replicas oscillate, and name the likely remedy.
 
-Nothing here is stored, so folders of every release get the same warnings. The thresholds are empirical:
+Nothing here is stored, so every folder is judged by the same rules. The thresholds are empirical:
 `python -m benchmarks.diagnosis` counts their false alarms and misses.
 """
 

@@ -25,7 +25,7 @@ from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.optimizers import OPTIMIZERS, AdamW, Sgd
 from dsgd.training.run import Run
 from dsgd.training.task import Task
-from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.matrices import in_turn
 from topologies import Periodic, Permuted, RandomMatching, Static, Topology
 
@@ -146,7 +146,7 @@ def test_a_method_that_needs_classes_is_refused_a_quadratic(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", GRADIENTS)
+@pytest.mark.parametrize("name", PER_REPLICA)
 def test_the_stacked_estimate_is_each_replicas_own(small, name):
     """One call for four replicas gives the rows of four calls for one."""
     run = small(gradient=GRADIENTS[name]())

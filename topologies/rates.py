@@ -105,12 +105,7 @@ def sample(schedule: Schedule) -> list[MixingMatrix]:
 
 def _rate(schedule: Schedule, matrices: list[MixingMatrix]) -> tuple[float, float] | tuple[None, None]:
     """Return the rate of a schedule without pauses, and its error."""
-    # An older schedule may have a parameter of that name.
-    if (
-        isinstance(schedule, KnowsRate)
-        and callable(schedule.spread_kept)
-        and (kept := schedule.spread_kept()) is not None
-    ):
+    if isinstance(schedule, KnowsRate) and (kept := schedule.spread_kept()) is not None:
         return kept, 0.0
     small, doubly = schedule.n <= DENSE, sums_of(schedule) == "both"
     if schedule.period and small:

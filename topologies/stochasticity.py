@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, cast, get_args
+from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 from scipy.sparse import csr_array
@@ -24,9 +24,9 @@ NEARLY = 0.05  # the error of a sum that rounding to two digits may explain
 
 
 def declared_sums(part: object) -> Sums:
-    """Return the attribute `sums` of a schedule or topology. An older one may use that name for something else."""
-    sums = getattr(part, "sums", None)
-    return cast(Sums, sums) if isinstance(sums, str) and sums in get_args(Sums) else "both"
+    """Return the attribute `sums` of a schedule or topology. Without one, rows and columns sum to 1."""
+    sums: Sums = getattr(part, "sums", "both")
+    return sums
 
 
 def check_mixing_matrix(

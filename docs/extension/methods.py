@@ -28,7 +28,6 @@ def facts(name: str) -> str:
         (f"[`{one}`](#{one})", its.needs, str(its.sends), str(its.memory), "yes" * its.exact, its.checked)
         for one, its in known
     ]
-    rows = [(*row, checked.replace("laws", "invariants")) for *row, checked in rows]
     return table(("name", "works with", "sends", "state", "exact", "checked against"), rows)
 
 

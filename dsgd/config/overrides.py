@@ -41,7 +41,7 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
 def of_replaced_components(overrides: Sequence[str], problems: Sequence[str]) -> list[str]:
     """Return the parameters that a later override's component does not have, each with a warning.
 
-    Scripts put common settings first, as in `gradient.rho=0.1 gradient=plain`, and all releases accept that.
+    Scripts put common settings first, as in `gradient.rho=0.1 gradient=plain`.
     """
     unknown = tuple(f"{problem.key}." for problem in problems if isinstance(problem, UnknownKey))
     unused = []

@@ -38,7 +38,7 @@ def test_the_facts_name_published_code_exactly_where_it_is_compared():
     compared = {name.split()[0]: entry["repository"] for name, entry in AUTHORS.items()}
     compared["choco"] = "in the tests of compression"
     facts = {name: kind.facts.checked for name, kind in ALGORITHMS.items() if name != "dsgd"}
-    assert {name for name, checked in facts.items() if checked != "laws"} == set(compared)
+    assert {name for name, checked in facts.items() if checked != "invariants"} == set(compared)
     assert all(("torchft" in facts[name]) == ("torchft" in source) for name, source in compared.items())
 
 

@@ -9,7 +9,6 @@ import torch
 
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.gossip.strategies import Adaptive, Repeated, Until
-from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.weight_diversity import WeightDiversity
@@ -19,7 +18,7 @@ from dsgd.training.engine.loop import Stopped
 from dsgd.training.recipe.learning_rates import Cosine
 from dsgd.training.recipe.optimizers import AdamW, Lamb
 from tests.algorithms.test_everywhere import NAMES, run_of
-from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.fleets import CPU, FAILING, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
 from tests.helpers.matrices import in_turn
 from tests.helpers.own_algorithms import Median, Weighed
@@ -31,7 +30,7 @@ from topologies import BaseK, EpidemicLocal, RandomPull, Static, Topology
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("algorithm", "schedule", "gradient", "count"), in_turn(ANYWHERE, SCHEDULES, GRADIENTS, (4, 2, 3, 2, 2, 2))
+    ("algorithm", "schedule", "gradient", "count"), in_turn(ANYWHERE, SCHEDULES, PER_REPLICA, (4, 2, 3, 2, 2, 2))
 )
 def test_in_processes_the_numbers_are_the_local_ones(fleet, small, algorithm, schedule, gradient, count):
     compared(fleet, combined(small, algorithm, schedule, gradient), count)

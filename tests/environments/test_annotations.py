@@ -1,7 +1,7 @@
 """Annotations, which Python evaluates on demand, disturb no run."""
 
 import functools
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple, get_type_hints
 
 import pytest
@@ -54,11 +54,3 @@ def test_a_model_may_be_annotated_with_names_that_only_a_type_checker_imports():
     exec(MODEL, script)
     for model in (script["Net"], script["Net"]((1, 8, 8), 10)):
         assert dsgd.train(model=model, n=2, steps=2).history[-1]["step"] == 2
-
-
-def test_a_subclass_of_run_keeps_a_field_that_only_its_annotation_declares():
-    @dataclass(frozen=True)
-    class Mine(dsgd.Run):
-        attack: list = field(default_factory=lambda: ["own"])
-
-    assert Mine().attack == ["own"]

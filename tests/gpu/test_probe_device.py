@@ -17,6 +17,13 @@ def where(snapshot):
     return {"devices": " ".join({tensor.device.type for tensor in tensors})}
 
 
+class Where:
+    every = None
+
+    def __call__(self, snapshot):
+        return where(snapshot)
+
+
 @pytest.fixture
 def compared_on(monkeypatch):
     compare, devices = probe.Explained.compare, []
@@ -36,7 +43,7 @@ def compared_on(monkeypatch):
 )
 def test_a_result_is_measured_on_another_device(model, trained, asked, compared_on):
     result = dsgd.train(run_of(model, steps=2), device=trained)
-    assert result.measure(where, device=asked) == {"devices": asked}
+    assert result.measure(Where(), device=asked) == {"devices": asked}
     found, expected = (result.probe(examples=8, own_shards=False, device=one)["share"] for one in (asked, None))
     assert found == pytest.approx(expected, rel=1e-3)
     assert compared_on == [asked, trained]

@@ -35,6 +35,7 @@ from dsgd.models import Mlp
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.recipe.optimizers import Sgd
+from tests.helpers.algorithms import PER_REPLICA
 from tests.helpers.estimates import CPU, START, Quadratics, at, estimated, numbers
 
 
@@ -247,7 +248,7 @@ def test_look_sam_uses_what_it_remembers_and_forgets_what_is_rounding(batch):
     assert torch.equal(between.matrix, estimated(Plain(), round_bowl, at(*START)).grads.matrix)
 
 
-@pytest.mark.parametrize("name", GRADIENTS)
+@pytest.mark.parametrize("name", PER_REPLICA)
 def test_where_the_gradient_is_zero_nothing_is_perturbed(name):
     """No NaN, and for methods of two passes the very point again."""
     if getattr(GRADIENTS[name], "classifies", False) or name in ("weight_diversity", "average_direction_sam"):
@@ -260,7 +261,7 @@ def test_where_the_gradient_is_zero_nothing_is_perturbed(name):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", GRADIENTS)
+@pytest.mark.parametrize("name", PER_REPLICA)
 def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, name):
     run = small(gradient=GRADIENTS[name](), model=Mlp((8,)))
     simulation = Simulation(run, Local(4), CPU)
@@ -278,7 +279,7 @@ def test_the_replicas_are_left_as_they_are_and_the_loss_is_that_at_them(small, n
 
 @pytest.mark.slow
 def test_with_a_learning_rate_of_nothing_the_replicas_stay_to_the_bit(small):
-    for name in GRADIENTS:
+    for name in PER_REPLICA:
         gradient = AverageDirectionSam("ring", 2) if name == "average_direction_sam" else GRADIENTS[name]()
         run = small(gradient=gradient, learning_rate=Constant(1e-300), n=1, optimizer=Sgd(momentum=0.9))
         simulation = Simulation(run, Local(1), CPU)

@@ -25,11 +25,12 @@ from dsgd.gradients.sam import Sam
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.vasso import Vasso
 from dsgd.training.recipe.optimizers import Sgd
+from tests.helpers.algorithms import PER_REPLICA
 from tests.helpers.matrices import in_turn
 
 STEPS = 6
 COUNTS = torch.tensor([5, 50, 500])
-WRAPPED = [name for name in GRADIENTS if name != "weight_diversity"]  # which needs an ensemble
+WRAPPED = [name for name in PER_REPLICA if name != "weight_diversity"]  # which needs an ensemble
 
 
 def method(name):

@@ -8,6 +8,9 @@ from topologies import Static, Topology
 ANYWHERE = ["consensus", "adapt_then_combine", "combine_then_adapt", "centralized", "gradient_tracking"]
 assert {*ANYWHERE} < {*ALGORITHMS}
 
+# The gradient methods that each replica applies on its own, with any graph and batch size.
+PER_REPLICA = [name for name in GRADIENTS if name not in ("spectral_sam", "dp_sgd", "decor")]
+
 
 OWN_NEEDS = {"streaming_diloco": {"local_steps": 2}, "sparse_loco": {"topology": Static(Topology("complete", 4))}}
 OWN_NEEDS["compressed_diloco"] = OWN_NEEDS["sparse_loco"]

@@ -5,7 +5,6 @@ import math
 import os
 import random
 import sys
-from collections import ChainMap
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
@@ -150,7 +149,6 @@ def dsgd_command(tmp_path, monkeypatch, capsys):
 def own_parts():
     """What is registered and loaded meanwhile is forgotten."""
     tables = [PARTS, plugins._CARRIED, own_modules._READ, *(kind.table for kind in KINDS.values())]
-    tables = [table.maps[0] if isinstance(table, ChainMap) else table for table in tables]
     before, modules = [dict(table) for table in tables], set(sys.modules)
     yield
     own = {name.partition(".")[0] for name in own_modules._READ} | {*own_modules.ROOMS}

@@ -58,17 +58,6 @@ def test_tokens_that_cannot_be_counted_are_refused(settings, message):
         _ = dsgd.Run(**settings, n=1, topology="complete", batch_size=1).steps
 
 
-def test_a_subclass_keeps_its_own_tokens():
-    class Counted(dsgd.Run):
-        def __init__(self, tokens, **settings):
-            super().__init__(**settings)
-            self.tokens = tokens
-
-    run = Counted(5, n=2, steps=2, batch_size=4)
-    assert "tokens" not in dsgd.train(run).history[-1]
-    assert (run.tokens, run.steps) == (5, 2)
-
-
 def test_only_a_file_changes_the_defaults(tmp_path):
     built_in = dsgd.Run(task="text", steps=5000)
     on_file = built_in.with_settings(**{"task.file": text_task(tmp_path)["file"]})

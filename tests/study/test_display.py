@@ -118,13 +118,11 @@ def test_a_result_leads_on_and_its_display_loads_no_data(result, monkeypatch):
 
 
 @pytest.mark.slow
-def test_measure_takes_functions_of_the_module_and_of_the_snapshot(result):
+def test_measure_takes_functions_of_the_module(result):
     def norm(model):
         return next(model.parameters()).norm().item()
 
     assert [*result.measure(norm).values()] == [pytest.approx(norm(result.model()))]
-    assert result.measure(lambda snapshot: {"rows": snapshot.params.rows}) == {"rows": 4}
-    assert result.measure(lambda snapshot: {"examples": len(snapshot.train.y)})["examples"] > 0
     with pytest.raises(AttributeError, match="typo"):
         result.measure(lambda model: model.typo)
 

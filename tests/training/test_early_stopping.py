@@ -4,7 +4,7 @@ import json
 import math
 import pickle
 import signal
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 import torch
@@ -22,6 +22,13 @@ from tests.helpers.fleets import Forked, Keeping, patient_terms
 
 LOSS = "test_loss_mean_model"
 THIRD = EarlyStopping(LOSS, patience=3, min_delta=100)  # no evaluation improves by so much
+
+
+class SnapshotStep:
+    every = None
+
+    def __call__(self, snapshot):
+        return {"at": snapshot.step}
 
 
 def run_of(**settings):
@@ -92,16 +99,6 @@ def test_the_rule_survives_its_description_and_decides_the_key():
 
 
 @pytest.mark.slow
-def test_a_subclass_keeps_its_own_field_of_that_name():
-    @dataclass(frozen=True)
-    class Own(Run):
-        early_stopping: int = 1
-
-    result = dsgd.train(Own(steps=3, measure_every=1, early_stopping=2))
-    assert (result.run.early_stopping, result.stopped_early, len(result.history)) == (2, "", 4)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -118,7 +115,7 @@ def test_a_stopped_run_equals_the_run_of_that_many_steps(settings, tmp_path):
     for result in dsgd.load(tmp_path / "run"), dsgd.train(run_of(**settings), observers=[StopAt(6)]):
         assert_same(result, expected)
         assert "stopped early" in repr(result)
-        assert result.measure(lambda snapshot: {"at": snapshot.step}) == {"at": 6}
+        assert result.measure(SnapshotStep()) == {"at": 6}
         torch.testing.assert_close(result.model().state_dict(), expected.model().state_dict(), rtol=0, atol=0)
         assert dsgd.clock(result.folder or result, "wan").seconds[-1] == dsgd.clock(expected, "wan").seconds[-1]
 

@@ -2,7 +2,7 @@
 
 import json
 import random
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 import torch
@@ -303,15 +303,6 @@ def test_blocks_cover_all_rows_and_leave_none_alone(threads):
         blocks = [range(rows)[one] for one in plan.split_rows(rows, Fusion(block=8), threads)]
         assert [row for one in blocks for row in one] == [*range(rows)]
         assert {*map(len, blocks)} <= {*range(2, 9)}
-
-
-def test_a_subclass_keeps_its_own_field_of_that_name():
-    @dataclass(frozen=True)
-    class Multimodal(dsgd.Run):
-        fusion: str = "late"
-
-    run = Multimodal(model=dsgd.models.Cnn((2,)), steps=1, metrics=())
-    assert (run.fusion, dsgd.train(run).kernels) == ("late", "vmapped")
 
 
 def test_a_network_without_examples_for_its_check_takes_the_loop():

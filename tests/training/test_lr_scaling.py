@@ -124,14 +124,6 @@ def test_a_run_without_scaling_and_warm_up_keeps_its_identity():
     assert rates(pickle.loads(pickle.dumps(old))) == [0.1] * 5
 
 
-def test_a_subclass_keeps_its_own_lr_scaling():
-    @dataclass(frozen=True)
-    class Mine(Run):
-        lr_scaling: str = "mine"
-
-    assert rates(Mine(steps=2, batch_size="full")) == [0.1, 0.1]
-
-
 @pytest.mark.parametrize("schedule", [{}, TORCH_STEP, {"name": "inverse", "start": 2.0}], ids=str)
 def test_a_named_schedule_takes_a_warm_up_and_its_configuration_reads_back(schedule, monkeypatch):
     monkeypatch.setitem(LEARNING_RATES, "inverse", Inverse)

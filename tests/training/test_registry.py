@@ -1,16 +1,19 @@
-"""What may be registered, under what names, and that a table of ours is never overwritten."""
+"""What may be registered, under what names, and which built-in names a plug-in may take."""
 
 from dataclasses import dataclass
 
 import networkx as nx
 import pytest
+from torch import nn
 
 import dsgd
+from dsgd.algorithms import AdaptThenCombine
 from dsgd.config import read
+from dsgd.data import Shards
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
-from dsgd.training.settings.registry import KINDS
-from topologies import Topology
+from dsgd.training.settings.registry import KINDS, PARTS, name_of
+from topologies import OnePeerExponential, Topology, build_graph
 
 pytestmark = pytest.mark.usefixtures("own_parts")
 
@@ -74,7 +77,8 @@ def test_a_graph_of_other_nodes_and_weights_that_do_not_average_are_refused():
     [
         ("gradients", "mine", Mine, "got 'gradients'"),
         ("gradient", "my sam", Mine, "got 'my sam' for a gradient"),
-        ("gradient", "sam", Mine, "got 'sam', a gradient of dsgd's own"),
+        ("gradient", "plain", Mine, "got 'plain', a gradient of dsgd's own"),
+        ("graph", "complete", nx.path_graph, "got 'complete', a graph of dsgd's own"),
         ("gradient", "mine", Loose, r"got <class 'tests\.training\.test_registry\.Loose'>"),
         ("gradient", "mine", Mine(), r"got Mine\(scale=1\.0\)"),
         ("gradient", "mine", Half, "got a class without estimate"),
@@ -95,7 +99,7 @@ def test_a_knob_of_an_unknown_type_is_refused():
 
 
 @pytest.mark.usefixtures("own_parts")
-def test_a_plug_in_keeps_a_name_that_dsgd_took_later():
+def test_a_plug_in_replaces_the_built_in_of_its_name():
     @dsgd.register("partition", "index_lists")
     @dataclass(frozen=True)
     class Mine:
@@ -103,3 +107,89 @@ def test_a_plug_in_keeps_a_name_that_dsgd_took_later():
             return None
 
     assert dsgd.Run(task={"name": "digits", "partition": "index_lists"}).task.partition == Mine()
+
+
+def test_the_parts_of_the_default_run_have_reserved_names():
+    run = dsgd.Run()
+    parts = [*run.settings().values(), *run.metrics, run.task.data, run.task.partition]
+    for kind in KINDS.values():
+        names = {name_of(part) for part in parts if type(part) in kind.table.values()}
+        assert names <= {*kind.reserved} <= kind.table.keys()
+    assert run.algorithm in KINDS["algorithm"].reserved
+
+
+def test_a_graph_replaces_the_built_in_of_its_name():
+    dsgd.register("graph", "star")(lambda n: nx.path_graph(n))
+    assert nx.is_isomorphic(build_graph("star", 4), nx.path_graph(4))
+
+
+@pytest.mark.parametrize("name", ["push_sum", "ad_psgd"])
+def test_an_algorithm_replaces_the_built_in_of_its_name(small, name):
+    @dsgd.register("algorithm", name)
+    @dataclass(frozen=True)
+    class Mine(AdaptThenCombine):
+        pass
+
+    mine, usual = (dsgd.train(small(algorithm=one, steps=2)) for one in (name, "adapt_then_combine"))
+    assert mine.history == usual.history
+
+
+def test_a_custom_schedule_may_have_the_name_of_a_networkx_graph():
+    @dsgd.register("schedule", "ladder")
+    @dataclass(frozen=True)
+    class Ladder(OnePeerExponential):
+        pass
+
+    assert dsgd.Run(topology="ladder").topology == Ladder(16)
+
+
+def own_graph(n):
+    return nx.star_graph(n - 1)
+
+
+@dataclass(frozen=True)
+class OwnPartition(Shards):
+    pass
+
+
+@dataclass(frozen=True)
+class OwnSchedule(OnePeerExponential):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "name", "component", "key"),
+    [
+        ("graph", "lollipop", own_graph, "topology"),
+        ("schedule", "one_peer_ring", OwnSchedule, "topology"),
+        ("partition", "balanced_dirichlet", OwnPartition, "task.partition"),
+    ],
+)
+def test_a_folder_does_not_get_the_built_in_of_its_custom_name(dsgd_command, monkeypatch, kind, name, component, key):
+    with monkeypatch.context() as registered:
+        registered.setitem(KINDS[kind].table, name, component)
+        registered.setitem(PARTS, component, name)
+        trained = dsgd.train(task="digits", model="linear", n=4, steps=1, out="run", **{key: name})
+        assert dsgd.load("run").run == trained.run
+    loaded = dsgd.load("run")
+    assert (loaded.run, loaded.history) == (None, trained.history)
+    assert f"got the built-in {name}" in dsgd_command("resume", "run", "steps=2", "--other-version")[2]
+    if key == "topology":
+        with pytest.raises(ValueError, match="custom"):
+            loaded.mixing_matrix()
+
+
+@dsgd.models.from_torch
+def mlp(shape, classes):
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, classes))
+
+
+class OwnTask(dsgd.Task):
+    pass
+
+
+@pytest.mark.slow
+def test_a_given_model_and_a_subclass_of_task_are_no_namesakes(tmp_path):
+    dsgd.train(dsgd.Run(task=OwnTask(), model=mlp(), n=2, steps=1), out=tmp_path)
+    assert dsgd.load(tmp_path, model=mlp()).run.model == mlp()

@@ -176,7 +176,7 @@ def test_what_needs_more_is_refused(settings, said):
 def test_a_rounded_matrix_gets_exact_rows_and_one_warning(source, tmp_path, monkeypatch):
     W = by_rows(PATH)
     np.savetxt(tmp_path / "w.csv", W, fmt="%.4f", delimiter=",")
-    monkeypatch.setitem(WEIGHTS.maps[0], "shard_size", lambda graph: W)  # a plug-in may have had that name first
+    monkeypatch.setitem(WEIGHTS, "shard_size", lambda graph: W)  # a plug-in may take that name
     weights = str(tmp_path / "w.csv") if source == "file" else "shard_size"
     run = Run(topology=W.astype(np.float32) if source == "array" else Topology("path", 3, weights))
     np.testing.assert_allclose(run.topology(0).toarray(), W, rtol=0, atol=1e-15)

@@ -197,11 +197,10 @@ def test_a_subclass_keeps_its_class_and_its_names():
     @dataclass(frozen=True)
     class Mine(Run):
         lr: str = "high"
-        seconds: float = 1.0
         with_settings: bool = False
 
-    run = derive(Mine(seconds=2.0, with_settings=True), {"lr": "low", "n": 4, "steps": 3})
-    assert run == Mine(topology=Run(n=4).topology, steps=3, lr="low", seconds=2.0, with_settings=True)
+    run = derive(Mine(with_settings=True), {"lr": "low", "n": 4, "steps": 3})
+    assert run == Mine(topology=Run(n=4).topology, steps=3, lr="low", with_settings=True)
 
 
 def test_deriving_and_showing_load_no_data(monkeypatch):

@@ -1,6 +1,6 @@
 """Decide how a run holds a networkx graph, and how its configuration stores it.
 
-With the default weights and schedule it is the schedule `explicit`, as in the folders and digests of all releases.
+With the default weights and schedule it is the schedule `explicit`, which is how folders and digests store it.
 Otherwise it is a `CustomGraph` in the place of a graph's name.
 """
 

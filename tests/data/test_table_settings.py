@@ -19,9 +19,9 @@ from dsgd.data.files import table_files
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
-from dsgd.training.provenance.corrections import corrections
 from dsgd.training.validation.fit import check, sampler_of
 from tests.helpers.tables import AB, V, advised, in_order, write
+from tests.helpers.worlds import corrections_for
 from topologies import graph_from_file
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -76,7 +76,7 @@ def test_index_lists_mean_the_rows_of_the_file(test, held_out):
     trained = {*data.train.x[:, 0].tolist()}
     shares = [sorted(data.train.x[share, 0].tolist()) for share in sampler_of(run, data).shards]
     assert shares == [[row for row in rows if row in trained] for rows in lists]
-    assert [*corrections(run)] == ["index lists mean a table's rows"]
+    assert corrections_for(run) == ["index lists mean a table's rows"]
 
 
 def test_index_lists_that_may_count_the_training_examples_cause_a_warning():

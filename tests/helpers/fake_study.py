@@ -38,8 +38,6 @@ class FakeRun:
     def settings(self):
         return vars(self)
 
-    _has_shuffled_data = Run._has_shuffled_data
-
     def files(self):
         return ()
 

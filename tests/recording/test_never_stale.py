@@ -14,7 +14,6 @@ from dsgd.ensemble import rng
 from dsgd.gradients import Sam
 from dsgd.introspection.digests import read
 from dsgd.recording.recorded import Recorder
-from dsgd.training.provenance import corrections, fingerprint
 from dsgd.training.settings.registry import KINDS
 from tests.helpers.worlds import fault_warning
 from tests.recording.test_edited_components import CASES, SMALL

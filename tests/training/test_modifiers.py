@@ -25,9 +25,8 @@ from dsgd.training.engine.fast import shortcuts
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.modifiers.aggregation import screened
 from dsgd.training.modifiers.modifier import Modifier
-from dsgd.training.provenance.corrections import corrections
 from tests.helpers.large import as_if_large
-from tests.helpers.worlds import fault_warning
+from tests.helpers.worlds import corrections_for, fault_warning
 
 # The fields of Run that are no modifier's setting, by the reason.
 NO_MODIFIERS = {
@@ -223,7 +222,7 @@ def test_local_parameters_get_no_stability_prediction_and_folders_of_0_3_a_warni
     row = dsgd.train(run, out=tmp_path / "run").history[-1]
     assert (row["edge_predicted"], row["edge_ratio"], row["edge_lambda_max"] > 0) == (None, None, True)
     others = replace(run, metrics=()), replace(run, local_parameters=())
-    assert [len([*corrections(one)]) for one in (run, *others)] == [1, 0, 0]
+    assert [len(corrections_for(one)) for one in (run, *others)] == [1, 0, 0]
 
     assert fault_warning(tmp_path / "run", run) == ""
     file = tmp_path / "run" / "env.json"

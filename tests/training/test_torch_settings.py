@@ -14,8 +14,8 @@ from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import KnobError
 from dsgd.training.engine.batched_runs import packs
-from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.fingerprint import key
+from tests.helpers.worlds import corrections_for
 
 
 @dataclass(frozen=True)
@@ -63,7 +63,7 @@ def test_deterministic_runs_are_others_and_are_trained_alone(small):
 
 
 def test_finished_runs_whose_gossip_may_have_been_rounded_are_trained_again(small):
-    assert [bool([*corrections(small(precision=one, dtype="float32"))]) for one in ("full", "tf32")] == [False, True]
+    assert [bool(corrections_for(small(precision=one, dtype="float32"))) for one in ("full", "tf32")] == [False, True]
 
 
 def test_the_callers_autocast_changes_no_run(small):

@@ -25,10 +25,10 @@ from dsgd.storage.weight_files import read_weight_file
 from dsgd.study.equivalence.rivals import centralized_run
 from dsgd.training.engine.gathering import gather_parameters
 from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.corrections import WARM_START, faults, unrecorded_corrections
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.recipe.pretraining import Saved
 from dsgd.training.validation.fit import check
+from tests.helpers.worlds import corrections_for
 
 pytestmark = pytest.mark.slow
 
@@ -254,7 +254,7 @@ def test_a_source_without_a_record_is_read_by_its_other_files():
     Path("first", MODEL_RECORD).unlink()
     run = run_of(source="first", **LOCAL)
     assert_starts_from(run, result, run.local_parameters, atol=1e-6)
-    assert [*faults(run, unrecorded_corrections("0.5.0"))] == [WARM_START]
+    assert "a warm start takes the saved run's model" in corrections_for(run)
 
     with pytest.warns(UserWarning, match="mean of all honest replicas"):
         second = dsgd.train(run_of(head, "first", **LOCAL), out="second")

@@ -19,7 +19,6 @@ from dsgd.training.engine.loop import simulate
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint_of, needed
 from dsgd.training.memory.footprint import GAPS
-from dsgd.training.provenance.corrections import corrections
 from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import twin_names
 from dsgd.training.validation.fit import check
@@ -27,7 +26,7 @@ from tests.helpers.allocations import bytes_of_tensors
 from tests.helpers.fleets import Keeping, close
 from tests.helpers.own_modules import HEALTHY, ODD, run_of
 from tests.helpers.post import everywhere
-from tests.helpers.worlds import CPU, world_after
+from tests.helpers.worlds import CPU, corrections_for, world_after
 
 ALL = ["centralized", "average_direction_sam", "rotated", "own_spread", "look_sam"]
 UNEVEN = {"name": "digits", "train_size": 62, "test_size": 8, "partition": "shards"}
@@ -131,8 +130,8 @@ def test_with_one_optimizer_a_twin_is_its_method_on_the_joint_mini_batch(small, 
 def test_finished_runs_are_trained_again_only_if_their_twins_have_changed(small):
     changed = [{"clip_norm": 1.0}, {"model": RICH["model"]}, {"model": HEALTHY["perceptron"]}]
     for settings in [{}, {"optimizer": "adamw"}, *changed]:
-        assert "twins take gradients by replica" not in corrections(small(**settings))
-        found = "twins take gradients by replica" in corrections(small(twins=["centralized"], **settings))
+        assert "twins take gradients by replica" not in corrections_for(small(**settings))
+        found = "twins take gradients by replica" in corrections_for(small(twins=["centralized"], **settings))
         assert found == (settings in changed)
 
 

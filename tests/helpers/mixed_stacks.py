@@ -100,7 +100,7 @@ def cnn():
     )
 
 
-ALGORITHMS = [name for name, kind in ALGORITHMS.items() if traits_of(kind).lr_by_row]
+STACKED_ALGORITHMS = [name for name, kind in ALGORITHMS.items() if traits_of(kind).lr_by_row]
 STACKED_OPTIMIZERS = [name for name, kind in OPTIMIZERS.items() if getattr(kind, "lr_by_row", False)]
 HEAVY_BALL = {"name": "sgd", "momentum": 0.9, "nesterov": True, "weight_decay": 0.01}
 SMALL_SHARDS = {"task": DIGITS | {"partition": {"name": "dirichlet", "alpha": 1.0}}, "batch_size": 16}
@@ -128,7 +128,7 @@ OTHERS = {
     "gossip until": {"gossip": {"name": "until", "trace_xi": 1e-3}},
     "partial gossip": {"gossip": {"name": "partial", "share": 0.5}},
 }
-CASES = {name: fitting(name) for name in ALGORITHMS} | OTHERS
+CASES = {name: fitting(name) for name in STACKED_ALGORITHMS} | OTHERS
 
 
 def mixed_runs(name, optimizer, draw):
@@ -177,5 +177,5 @@ def accepted(name):
     """Return the optimizers that stack, and that a case takes."""
     if "optimizer" in CASES[name]:
         return [CASES[name]["optimizer"]]
-    needed = traits_of(ALGORITHMS[name]()).needs.optimizer if name in ALGORITHMS else "any"
+    needed = traits_of(ALGORITHMS[name]()).needs.optimizer if name in STACKED_ALGORITHMS else "any"
     return {"any": [HEAVY_BALL, *STACKED_OPTIMIZERS], "sgd": [HEAVY_BALL, "sgd"]}.get(needed, ["sgd"])

@@ -1,75 +1,267 @@
-"""Folders that a release wrote open whole: runs, a sweep, a study, an interrupted run that goes on to its end."""
+"""One table of folder, operation and outcome over the frozen folders of all releases, which tests only copy."""
 
-from __future__ import annotations
-
-import json
 import shutil
+import sys
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from dsgd.storage import read_ensemble, read_history, read_summary
-from tests.helpers.rows import near
+from tests.released import outcomes as o
 
-pytestmark = pytest.mark.slow
-
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/folders"))
-OWN = {"plugin": "sign.py", "batch_norm": "normalised.py"}
-RUNS = ("finished", "own_graph", *OWN)
+HERE = Path(__file__).parent
+FROZEN = {path for path in HERE.glob("*/*/*") if path.is_dir() and "__pycache__" not in path.parts}
 
 
-@pytest.fixture(params=RELEASES, ids=lambda path: path.name)
-def folders(request, tmp_path, dsgd_command):
-    """Copies of a release's folders, with the user's files beside them, in the working directory."""
-    shutil.copytree(request.param / "folders", tmp_path, dirs_exist_ok=True)
-    return tmp_path
+@dataclass(frozen=True)
+class Row:
+    """An operation on some folders, and its outcome.
+
+    Args:
+        releases: One release or a range, such as "0.2-0.5". The row holds for those that have one of the folders.
+        folders: Names with spaces between them.
+        operation: A command line in which `{}` is the folder, or a function of an `outcomes.Copy`.
+        outcome: A function that asserts on the copy and the `outcomes.Attempt`.
+        group: The directory of a release that has the folders.
+        thorough: Releases for which only `make thorough` has time.
+    """
+
+    releases: str
+    folders: str
+    operation: Any
+    outcome: Any
+    group: str = "folders"
+    thorough: str = ""
+
+    def paths(self, name):
+        return [path for path in sorted(HERE.glob(f"*/{self.group}/{name}")) if is_in(path, self.releases)]
 
 
-def plugin(run):
-    return ("--plugin", OWN[run]) if run in OWN else ()
+def is_in(path, releases):
+    series = [tuple(map(int, release.split("."))) for release in releases.split("-") if release]
+    return bool(series) and series[0] <= tuple(map(int, path.parts[-3].split(".")[:2])) <= series[-1]
 
 
-@pytest.mark.parametrize("run", RUNS)
-def test_a_run_is_shown_reported_and_read(folders, dsgd_command, own_parts, run):
-    last = read_history(folders / run)[-1]
-    status, out, _ = dsgd_command("show", run, "--json")
-    assert (status, json.loads(out)["steps"]) == (0, last["step"])
-    assert dsgd_command("report", run, *plugin(run))[0] == 0
-    assert f"step {last['step']}" in (folders / run / "report.html").read_text("utf-8")
-    assert all(leaf.shape[0] == 4 for leaf in read_ensemble(folders / run).values())
+def interrupted(names):
+    return " ".join(f"interrupted_{name}" for name in names.split())
 
 
-@pytest.mark.parametrize("run", RUNS)
-def test_a_run_s_configuration_trains_it_again(folders, dsgd_command, own_parts, run):
-    assert dsgd_command("run", f"{run}/config.yaml", *plugin(run), "--out", "again")[0] == 0
-    then, now = read_history(folders / run)[-1], read_history(folders / "again")[-1]
-    assert {name: now[name] for name in then} == near(then, rel=1e-3)
+ALL = "0.1-0.7"
+RUNS = "own_graph plugin batch_norm table final_state all_files geometry peers plain_files clients fine_tuned fruit"
+RUNS += " workers listed text"
+SWEEPS = "own_sweep grown_sweep kept methods"
+BY_COMMAND = interrupted("attacked ad_psgd twins baseline overlapped compressed_diloco patience private stale")
+BY_COMMAND += " " + interrupted("lossy_ad_psgd scaled text")
+BY_CODE = interrupted("own_model lazy_data plain_files peers clients registered logging listed")
+INTERRUPTED = f"interrupted interrupted_diloco {BY_COMMAND} {BY_CODE}"
+WRONG = "links loss held_out validated units units_synchronous header clients lists"
+NAMED_NODES = "synchronous asynchronous budget networkx other_names thousands"
+
+SWEEP = "run task=digits topology.n=4 batch_size=4 model.widths=[2] steps=10 seed=0,1 topology.graph=ring,complete"
+TUNE = "tune task=digits n=2 batch_size=4 model.widths=[2] steps=4 dtype=float64 lr=0.1,0.2 seed=0 --widen 0"
+EQUIVALENCE = "equivalence task=digits n=4 batch_size=4 model.widths=[2] steps=10 lr=0.5 dtype=float64"
+EQUIVALENCE += " --seeds 2 --points 2 --examples 32"
+STUDY = "study ./signs.py --preset smoke --plugin sign.py --out {}"
+PLAIN_FILES = "--model net.py:Net --data data.py:load"
+
+# The words by which a warning or a refusal names a fault, and the remedy
+LOSS, POSITION, LISTS = "probabilities", "by (their )?position", "index lists"
+NETWORK, WARM_START = "network's files", "pretraining=saved"
 
 
-def test_an_ensemble_is_probed_at_the_end_and_at_a_snapshot(folders, dsgd_command):
-    for step in ((), ("--step", "15")):
-        status, out, _ = dsgd_command("probe", "finished", *step, "--json")
-        assert (status, json.loads(out)["slopes"]["residual"]) == (0, pytest.approx(3, abs=0.1))
+def wrong_run(release, name, fault):
+    """Return the rows of a wrongly trained run, which has a finished and an interrupted folder."""
+    return [
+        Row(release, name, o.load_each_run, o.whole_and_warned(fault), "wrong"),
+        Row(release, name, o.load_with_run, o.whole_and_warned(fault), "wrong"),
+        Row(release, name, o.measure, o.refused(fault), "wrong"),
+        Row(release, name, o.probe, o.refused(fault), "wrong"),
+        Row(release, interrupted(name), o.resume_own_run, o.refused(fault, WARM_START), "wrong"),
+        Row(release, f"{name} {interrupted(name)}", o.warm_start, o.warm_started, "wrong"),
+    ]
 
 
-def test_an_interrupted_run_goes_on_to_the_same_end(folders, dsgd_command):
-    assert dsgd_command("resume", "interrupted", "--other-version")[0] == 0
-    whole = [json.loads(line) for line in (folders / "uninterrupted.jsonl").read_text("utf-8").splitlines()]
-    assert read_summary(folders / "interrupted")["status"] == "ok"
-    for then, now in zip(whole, read_history(folders / "interrupted"), strict=True):
-        assert now == near(then, rel=1e-3)
+TABLE = [
+    # Every folder gives what it has stored: history, weights, model and tables.
+    Row(ALL, f"finished {RUNS} sweep {SWEEPS} study equivalence batches tuned", o.load_each_run, o.whole),
+    Row("0.4-0.5", "rates", o.load_each_run, o.whole),
+    Row("0.6", "interrupted", o.load_each_run, o.whole, "stacks"),
+    Row(ALL, f"{INTERRUPTED} interrupted_equivalence storage", "show {}", o.shown),
+    Row("0.7", "rates", "show {}", o.shown),
+    Row("0.3", NAMED_NODES, "show {}", o.shown, "named_nodes"),
+    Row(ALL, interrupted(WRONG), "show {}", o.shown, "wrong"),
+    # Every folder has a report.
+    Row(ALL, "finished sweep", o.report, o.reported),
+    Row(ALL, f"{RUNS} {SWEEPS} rates storage", o.report, o.reported),
+    Row("0.1-0.6", "study equivalence", o.report, o.reported),
+    Row(ALL, INTERRUPTED, o.report, o.reported, thorough=ALL),
+    Row(ALL, "tuned interrupted_equivalence batches", o.report_each_run, o.each_reported, thorough=ALL),
+    Row("0.7", "study", o.report_each_run, o.each_reported),
+    Row("0.6", "interrupted", o.report, o.reported, "stacks"),
+    Row("0.3", f"{NAMED_NODES} sweep", o.report, o.reported, "named_nodes"),
+    Row(ALL, f"{WRONG} loss_command loss_sweep", o.report, o.reported, "wrong"),
+    Row(ALL, interrupted(WRONG), o.report, o.reported, "wrong", thorough=ALL),
+    Row("0.5", "geometry", o.report, o.reported_with_geometry),
+    # A stored configuration trains the same run.
+    Row(ALL, "finished own_graph table", "run {}/config.yaml --out again", o.trained_alike),
+    Row(ALL, "plugin", "run {}/config.yaml --plugin sign.py --out again", o.trained_alike),
+    Row(ALL, "batch_norm", "run {}/config.yaml --plugin normalised.py --out again", o.trained_alike),
+    # A run continues to the numbers that its release reached.
+    Row("0.1-0.5", "interrupted", "resume {} --other-version", o.continued_in_float32),
+    Row("0.6-0.7", "interrupted", "resume {}", o.continued),
+    Row("0.2-0.5", "interrupted_diloco", "resume {} --other-version", o.continued_inside_a_round),
+    Row("0.3-0.7", BY_COMMAND, "resume {}", o.continued),
+    Row("0.3", "interrupted_own_model", o.resume_program("own_model"), o.continued),
+    Row("0.4-0.5", "interrupted_own_model", o.with_old_import(o.resume_program("own_model")), o.continued),
+    Row("0.4-0.5", "interrupted_own_model", o.resume_program("own_model"), o.refused("own_runs.py was edited")),
+    Row("0.3-0.5", "interrupted_lazy_data", o.resume_program("lazy_data"), o.continued),
+    Row("0.4-0.5", "interrupted_plain_files", f"resume {{}} {PLAIN_FILES}", o.continued),
+    Row("0.5", "interrupted_plain_files", o.resume_after_new_comment, o.continued),
+    Row("0.5", "interrupted_peers", "resume {} --plugin dac.py", o.continued_with_chosen_peers),
+    Row("0.6", "interrupted_clients", o.resume_program("clients"), o.continued),
+    Row("0.6", "interrupted_clients", o.resume_on_other_nodes, o.refused("client")),
+    Row("0.6", "interrupted_registered", o.resume_registered, o.continued),
+    Row("0.6", "interrupted_registered", o.resume_edited_algorithm, o.refused(r"Sign\.advance")),
+    Row("0.7", "interrupted_logging", o.resume_program("logging"), o.continued_with_logged_quantities),
+    Row("0.7", "interrupted_listed", o.resume_program("listed"), o.continued),
+    Row("0.4-0.5", "final_state", "resume {} steps=21", o.longer),
+    # The last examples as a validation set are a legitimate choice, which a folder keeps.
+    Row("0.4", "held_out validated", o.load_each_run, o.whole, "wrong"),
+    Row("0.4", "held_out validated", o.load_with_run, o.whole, "wrong"),
+    Row("0.4", "interrupted_held_out interrupted_validated", o.resume_own_run, o.continued, "wrong"),
+    Row("0.4", "interrupted_validated", "resume {}", o.continued, "wrong"),
+    # A wrongly trained run opens with a warning and gives a warm start. It neither continues nor is measured.
+    *wrong_run("0.4", "loss", LOSS),
+    *wrong_run("0.4", "units", NETWORK),
+    *wrong_run("0.5", "clients", POSITION),
+    *wrong_run("0.6", "clients", POSITION),
+    *wrong_run("0.6", "lists", LISTS),
+    Row("0.4", "loss_command loss_sweep", o.load_each_run, o.whole_and_warned(LOSS), "wrong"),
+    Row("0.4", "loss_command", "resume {} steps=15 --model net.py:Net", o.refused(LOSS, WARM_START), "wrong"),
+    Row("0.4", "loss_command", "probe {} --model net.py:Net", o.refused(LOSS), "wrong"),
+    Row("0.4", "loss_sweep", o.sweep_all_seeds, o.trained_on_the_right_loss, "wrong"),
+    Row("0.4", "loss_sweep", o.sweep_another_seed, o.refused("new folder"), "wrong"),
+    Row("0.4", "interrupted_units", "resume {}", o.refused(NETWORK, WARM_START), "wrong"),
+    Row("0.5-0.6", "interrupted_clients", "resume {}", o.refused(POSITION, WARM_START), "wrong"),
+    Row("0.5-0.6", "clients", "probe {}", o.refused(POSITION), "wrong"),
+    Row("0.5-0.6", "clients lists", o.load, o.has_stored_shards, "wrong"),
+    Row("0.3", "asynchronous budget", o.resume_without_files, o.refused(NETWORK, WARM_START), "named_nodes"),
+    Row("0.3", "asynchronous budget networkx", o.resume_named_run, o.refused(NETWORK, WARM_START), "named_nodes"),
+    Row("0.3", "asynchronous networkx other_names thousands", o.warm_start, o.warm_started, "named_nodes"),
+    Row("0.3", "sweep", o.load_each_run, o.whole_and_warned(NETWORK), "named_nodes"),
+    Row("0.3", "sweep", o.sweep_named_runs, o.trained_on_the_right_network, "named_nodes"),
+    # A misread network that did not decide the training has only given wrong seconds.
+    Row("0.3", "synchronous", o.resume_without_files, o.continued_with_right_names, "named_nodes"),
+    Row("0.3", "synchronous", o.resume_named_run, o.continued_with_right_names, "named_nodes"),
+    Row("0.4", "units_synchronous", o.load_each_run, o.whole_and_warned("seconds"), "wrong"),
+    Row("0.4", "interrupted_units_synchronous", "resume {}", o.continued_with_right_units, "wrong"),
+    Row("0.4", "interrupted_units_synchronous", o.resume_own_run, o.continued_with_right_units, "wrong"),
+    # A file that today's reader refuses, or reads as another graph, stops its run with the reader's error.
+    Row("0.3", "other_names", "resume {}", o.refused("Peking"), "named_nodes"),
+    Row("0.3", "thousands", "resume {}", o.refused("thousands"), "named_nodes"),
+    Row("0.3", "links", o.load_each_run, o.whole_and_warned("thousands|absences"), "wrong"),
+    Row("0.3", "interrupted_links", "resume {}", o.refused("thousands"), "wrong"),
+    Row("0.4", "header", o.load_each_run, o.whole_and_warned("as an edge"), "wrong"),
+    Row("0.4", "interrupted_header", "resume {}", o.refused(r"topology\.n|as an edge"), "wrong"),
+    Row(ALL, "links interrupted_links header interrupted_header", o.warm_start, o.warm_started, "wrong"),
+    # Sweeps, tunings and studies reuse their finished runs, and continue the others.
+    Row(ALL, "sweep", "show {}", o.prints("ring", "complete")),
+    Row(ALL, "sweep", o.compare_runs, o.prints("ring", "complete")),
+    Row("0.2-0.5", "sweep", o.load_runs, o.has_mean_of_ring),
+    Row("0.2-0.5", "sweep", f"{SWEEP} --out {{}}", o.reused),
+    Row("0.3", "own_sweep", o.sweep_all_seeds, o.reused_with_means),
+    Row("0.4-0.5", "own_sweep", o.with_old_import(o.sweep_all_seeds), o.reused_with_means),
+    Row("0.6", "sweep", "table {}", o.prints("complete_graph")),
+    Row("0.6", "sweep", o.load_runs, o.reused_by_name),
+    Row("0.6", "sweep", o.call("sweep"), o.reused_by_name),
+    Row("0.6", "sweep", o.sweep_another_ring, o.tells_rings_apart),
+    Row("0.4-0.5", "grown_sweep", "resume {}", o.replaced_by_longer_runs),
+    Row("0.4-0.5", "storage", "resume elsewhere --storage {}", o.continued_elsewhere),
+    Row("0.4-0.5", "rates", o.load_runs, o.has_runs_of_all_calls),
+    Row("0.5", "kept", o.load_runs, o.has_best_steps),
+    Row("0.6", "interrupted", o.sweep_stacks, o.has_uninterrupted_stacks, "stacks"),
+    Row("0.7", "rates", o.call("rates"), o.continued_as_a_stack),
+    Row("0.4-0.5", "tuned", "runs {}", o.reused),
+    Row("0.4-0.5", "tuned", f"{TUNE} --out {{}}", o.reused),
+    Row("0.6", "tuned", o.resume_without_last_trial, o.has_last_trial_again),
+    Row("0.7", "methods", o.load_runs, o.has_tuned_values),
+    Row("0.7", "methods", o.tune_and_sweep, o.reused_with_best_values),
+    Row("0.1", "study", STUDY, o.has_same_claim),
+    Row("0.2-0.7", "study", STUDY, o.reused_with_same_claim),
+    # An older equivalence keeps its answer and its report.
+    Row("0.3-0.7", "equivalence batches", "show {}", o.prints_answer),
+    Row("0.3-0.6", "equivalence", "resume {}", o.keeps_answer),
+    Row("0.3-0.5", "equivalence", f"{EQUIVALENCE} --out {{}}", o.keeps_answer),
+    Row("0.6", "equivalence", o.call("equivalence"), o.keeps_answer),
+    Row("0.4-0.5", "interrupted_equivalence", "resume {}", o.refused("new folder")),
+    Row("0.5", "equivalence", o.load_second_seed, o.has_twins),
+    Row("0.7", "batches", o.call("equivalence"), o.reused_with_regularisers),
+    # A finished run has all else that it stored, also without the user's files.
+    Row(ALL, "finished", "probe {} --json", o.has_third_order),
+    Row(ALL, "finished", "probe {} --step 15 --json", o.has_third_order),
+    Row("0.5", "peers", o.clock_on_mobile, o.has_seconds_of_peers),
+    Row("0.5", "all_files", o.load_without("{}/checkpoints"), o.has_distances_of_twins),
+    Row("0.5", "all_files", "show {} --json", o.is_intact),
+    Row("0.5", "all_files", o.show_each_damaged, o.names_each_file),
+    Row("0.5", "all_files", o.resume_damaged, o.restored),
+    Row("0.5", "plain_files", o.load_without("net.py", "data.py"), o.has_nodes),
+    Row("0.5", "plain_files", o.load_moved, o.has_outputs_and_loss),
+    Row("0.5", "geometry", o.load, o.has_same_geometry),
+    Row("0.6", "clients", o.load, o.has_named_clients),
+    Row("0.6", "own_graph", o.load, o.has_node_names),
+    Row("0.6", "fine_tuned", o.load_without_source, o.has_frozen_tensors),
+    Row("0.6", "fruit", o.load, o.predicts_new_rows),
+    Row("0.6", "workers", "show {}", o.prints_seconds_of_workers),
+    Row("0.7", "text", o.load_without("input.txt"), o.converts_characters),
+    Row("0.7", "listed", o.load_listed, o.has_listed_rows),
+    Row("0.3-0.7", "runs.pickle", o.unpickle, o.equal_to_new_runs),
+]
 
 
-def test_a_sweep_is_shown_compared_and_continued(folders, dsgd_command):
-    status, out, _ = dsgd_command("show", "sweep")
-    assert (status, "ring" in out, "complete" in out) == (0, True, True)
-    runs = [str(path) for path in sorted((folders / "sweep" / "runs").iterdir())]
-    assert (len(runs), dsgd_command("compare", *runs)[0]) == (4, 0)
+def cases():
+    for row in TABLE:
+        operation = row.operation.split()[0] if isinstance(row.operation, str) else row.operation.__name__
+        for name in row.folders.split():
+            for path in row.paths(name):
+                label = f"{path.relative_to(HERE)}-{operation}-{row.outcome.__name__}"
+                marks = [pytest.mark.thorough] if is_in(path, row.thorough) else []
+                yield pytest.param(path, row, id=label, marks=marks)
 
 
-def test_a_study_is_shown_and_continued(folders, dsgd_command, own_parts):
-    then = json.loads((folders / "study" / "summary.json").read_text("utf-8"))
-    assert dsgd_command("show", "study")[0] == 0
-    assert dsgd_command("study", "./signs.py", "--preset", "smoke", "--plugin", "sign.py", "--out", "study")[0] == 0
-    now = json.loads((folders / "study" / "summary.json").read_text("utf-8"))
-    assert now["claims"][0]["estimate"] == pytest.approx(then["claims"][0]["estimate"], rel=1e-3)
+@pytest.fixture
+def copy(frozen, dsgd_command, own_parts, tmp_path, monkeypatch):
+    for file in filter(Path.is_file, frozen.parent.iterdir()):
+        shutil.copy(file, tmp_path)
+    if frozen.is_dir():
+        shutil.copytree(frozen, tmp_path / frozen.name)
+
+    modules = [*tmp_path.glob("*.py")]
+    for file in modules:
+        for old, new in o.MOVED.items():
+            if f"from {old} " in file.read_text("utf-8"):
+                o.edit(file, f"from {old} ", f"from {new} ")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield o.Copy(frozen, dsgd_command)
+    for file in modules:
+        sys.modules.pop(file.stem, None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("frozen", "row"), [*cases()])
+def test_an_operation_has_its_outcome(frozen, row, copy, capsys, request):
+    if row.outcome is not o.reported or frozen.name != "finished":  # one report of each release renders its figures
+        request.getfixturevalue("undrawn")
+    if frozen.name == "interrupted_private" and row.outcome is o.continued:
+        pytest.importorskip("opacus")
+    row.outcome(copy, o.attempt(row.operation, copy, capsys))
+
+
+def test_every_name_in_the_table_is_a_frozen_folder():
+    assert [(row.releases, name) for row in TABLE for name in row.folders.split() if not row.paths(name)] == []
+
+
+@pytest.mark.parametrize("operations", [(o.load_each_run, "show {}"), (o.report, o.report_each_run)])
+def test_every_frozen_folder_has_a_row(operations):
+    rows = [row for row in TABLE if row.operation in operations]
+    assert {path for row in rows for name in row.folders.split() for path in row.paths(name)} == FROZEN

@@ -122,9 +122,10 @@ def test_a_need_that_is_none_is_refused(wrong):
         Needs(**wrong)
 
 
-def test_an_attribute_needs_with_another_meaning_is_left_alone(small):
-    check(small(algorithm=Demands("a symmetric W")))
-    check(small(algorithm=type("Sub", (GradientTracking,), {"needs": "any W"})()))
+@pytest.mark.parametrize("name", ["needs", "streaming"])
+def test_an_attribute_with_a_traits_name_and_another_type_is_refused(small, name):
+    with pytest.raises(KnobError, match=f"^algorithm: got 'any W' as its attribute {name}; .* another name"):
+        check(small(algorithm=type("Sub", (GradientTracking,), {name: "any W"})()))
 
 
 @pytest.mark.parametrize("parent", [Consensus, GradientTracking, Diloco])

@@ -105,7 +105,7 @@ def test_what_names_no_file_is_refused(dsgd_command, given, expected):
 
 @pytest.mark.parametrize("words", [["run", "task=digits"], ["list"], ["studies"]])
 def test_a_plug_in_that_cannot_be_run_is_one_line(dsgd_command, tmp_path, words):
-    (tmp_path / "bad.py").write_text("import dsgd\ndsgd.register('gradient', 'sam')(3)\n")
+    (tmp_path / "bad.py").write_text("import dsgd\ndsgd.register('gradient', 'plain')(3)\n")
     status, out, err = dsgd_command(*words, "--plugin", "bad.py")
     told = (
         "dsgd: No such option" if words == ["studies"] else "--plugin: bad.py cannot be loaded: InputError: name: got"

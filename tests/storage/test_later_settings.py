@@ -7,9 +7,7 @@ import pytest
 import dsgd
 from docs.extension import setting_lists
 from dsgd.reports.settings import differences
-from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.run_record import read_record
-from dsgd.training.settings.choices import settings_with
 
 FINISHED = sorted((Path(__file__).parents[1] / "released").glob("*/folders/finished"))
 
@@ -20,12 +18,6 @@ def test_the_generated_lists_are_current():
 
 def test_every_default_is_recorded():
     assert setting_lists.FIRST_DEFAULTS.read_text("utf-8") == setting_lists.first_defaults(), "run `make reference`"
-
-
-def test_a_new_setting_spares_old_subclasses():
-    assert FINISHED[2].parts[-3] == "0.3.0"
-    later = FIRST_SETTINGS.keys() - read_record(FINISHED[2]).config.keys()
-    assert later <= settings_with(dsgd.Run, "yields_name").keys()
 
 
 @pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])

@@ -23,7 +23,7 @@ from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.recipe.learning_rates import Cosine, Multistep
 from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
 from tests.gossip.test_strategies import EXAMPLES
-from tests.helpers.algorithms import ANYWHERE
+from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.matrices import in_turn
 from topologies import (
     SCHEDULES,
@@ -117,7 +117,7 @@ def test_stopped_anywhere_and_begun_again_is_the_same_run(small, tmp_path, algor
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", GRADIENTS)
+@pytest.mark.parametrize("name", [*PER_REPLICA, "spectral_sam"])
 def test_every_method_begun_again_is_the_same_run(small, tmp_path, name):
     """With momentum and the method's memory; stopped within LookSAM's period."""
     run = small(

@@ -117,15 +117,15 @@ def test_a_run_without_metrics(tmp_path):
 
 @pytest.mark.parametrize("place", [1, -1])
 @pytest.mark.slow
-def test_a_custom_metric_keeps_the_column_of_the_accuracies(place):
+def test_a_custom_metric_may_not_take_the_column_of_the_accuracies(place):
     class Mine:
         every = None
 
         def __call__(self, snapshot):
             return {"replica_test_accuracies": [7.0] * 4}
 
-    result = dsgd.train(run_of(model="linear", metrics=[Accuracy(), Mine()][::place]))
-    assert result.history[-1]["replica_test_accuracies"] == [7.0] * 4
+    with pytest.raises(ValueError, match="got the column replica_test_accuracies, which is there already"):
+        dsgd.train(run_of(model="linear", metrics=[Accuracy(), Mine()][::place]))
 
 
 @pytest.mark.parametrize("owned", [False, True])

@@ -164,7 +164,7 @@ def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
         found = dsgd.sweep([dsgd.Run(n=4, steps=3, lr=lr, algorithm="centralized") for lr in (0.1, 30, 40)], tmp_path)
     assert [one.filename for one in caught if ROSE in str(one.message)] == [__file__]
     with pytest.warns(UserWarning, match=f"{ROSE} in 2 of 3 runs"):
-        assert "†" not in str(found.tabulate())
+        assert "†" not in str(found.tabulate(flag=False))
     heads = next(csv.reader(found.tabulate(LOSS, "test_loss_mean_model", flag=True).csv().splitlines()))
     assert [head for head in heads if "warning" in head] == heads[-2:]
     rows = [{"values": {}, "metrics": {}, "symptoms": [{"name": ROSE}]}, {"values": {}, "metrics": {LOSS: 1.0}}]

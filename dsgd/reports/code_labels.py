@@ -17,7 +17,7 @@ SHORT = 8  # characters of a digest
 def code_labels(configs: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return a label for each run, of the plug-ins that not all runs share. Comments and directories do not count."""
     plugins = [_plugins(config) for config in configs]
-    # dsgd 0.4 has recorded no digest without comments, but a later run with the same bytes has.
+    # A record may lack the digest without comments. Another run with the same bytes then gives it.
     code_of = {_text_digest(one): str(one["code_sha256"]) for own in plugins for one in own if "code_sha256" in one}
 
     def label(plugin: Mapping[str, Any]) -> str:

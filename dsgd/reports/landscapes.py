@@ -34,7 +34,7 @@ DEPTH = 50  # the levels reach down to this factor below the highest rise of the
 class Plane:
     """The losses (points, points) around one model, with NaN for those that are not finite, and its place in a grid.
 
-    `own_loss` is the model's loss where an even number of points misses it. Folders up to dsgd 0.5 lack it.
+    `own_loss` is the model's loss where an even number of points misses it. A stored landscape may lack it.
     """
 
     title: str

@@ -256,7 +256,7 @@ def _on_attackers(roster: Roster) -> list[str]:
 
 def _on_mixing(record: Record) -> list[str]:
     """Say how to read a run whose replicas do not simply average by W."""
-    # A folder of an earlier release has no aggregation, and an algorithm of these names was a plug-in then.
+    # In a configuration without an aggregation, an algorithm of these names is a plug-in.
     if AGGREGATION not in record.config:
         return []
     said = [OF_ALGORITHMS.get(_named(record.config.get("algorithm")), "")]
@@ -395,8 +395,8 @@ def measured(value: Any) -> Cell:
 
 def _details(event: Mapping[str, Any]) -> str:
     more = {key: value for key, value in event.items() if key not in ("time", "event", "sentence")}
-    if event.get("event") == "started":  # its digests serve only a resume
-        more = {key: value for key, value in more.items() if key not in ("directory", "data", "call")}
+    if event.get("event") == "started":  # its digests and defaults serve only a resume
+        more = {key: value for key, value in more.items() if key not in ("directory", "data", "call", "defaults")}
     return ", ".join(f"{key} {value if isinstance(value, str) else to_json(value)}" for key, value in more.items())
 
 

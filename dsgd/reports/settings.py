@@ -20,7 +20,7 @@ NOT_THE_RUN = frozenset(  # settings that do not affect curves
 def differences(configs: Sequence[Mapping[str, Any]]) -> tuple[dict[str, list[Any]], int]:
     """Return the settings that differ, with one value a configuration, and the number of equal settings.
 
-    A setting that a configuration lacks is None there, unless it is one that its release did not know.
+    A setting that a configuration lacks is None there, unless `FIRST_SETTINGS` has a value for it.
     """
     if any("plugins" in config for config in configs):
         labels = code_labels(configs)

@@ -94,7 +94,7 @@ def _carried(run: Path, summary: dict[str, Any]) -> dict[str, Any]:
         # The backend may have the address of a cluster.
         "config": {name: value for name, value in read_config(run).items() if name != "backend"},
         "rows": read_history(run),
-        # Without it, the run would pass for one with the loss and the sampling rule of dsgd 0.4.
+        # Without it, nothing shows which loss and which sampling rule the run had.
         **({"identity": json_in(run / IDENTITY)} if (run / IDENTITY).is_file() else {}),
         # The clock cannot make it again where the messages depend on the training.
         **({"traffic": json_in(run / TRAFFIC)} if (run / TRAFFIC).is_file() else {}),

@@ -62,7 +62,8 @@ EXTENT = (*LENGTHS, *OF_EVALUATION)  # runs that differ in these alone are one r
 SWEEP = "sweep.json"  # the table of the last `dsgd run` with several values
 EQUIVALENCE = "equivalence.json"  # marks the folder of `dsgd equivalence`, and holds its findings at the end
 RIVAL = "centralized_lr_factor"  # in the keys of the centralized runs that an equivalence adds
-NOT_LISTED = "the last command of an earlier release did not list it"
+NOT_LISTED = "the last command in sweep.json did not list it"
+IS_NEWER = "is newer, with the same label and settings"
 
 
 @dataclass(frozen=True)
@@ -144,7 +145,7 @@ def job_kind(folder: Path) -> str | None:
 
 
 def is_sweep(folder: Path) -> bool:
-    """Return True for the folder of a sweep, from Python or the command line. That of dsgd 0.3 may have runs alone."""
+    """Return True for the folder of a sweep, from Python or the command line. It may have runs alone."""
     return job_kind(folder) == "sweep"
 
 
@@ -264,7 +265,7 @@ def with_all_keys(runs: Sequence[StoredRun]) -> list[StoredRun]:
 def read_requests(folder: Path, skipped: Mapping[str, Sequence[str]] | None = None) -> tuple[list[Request], list[str]]:
     """Return the folder's requests, oldest first, and warnings about damaged ones.
 
-    Runs that no request lists, as in the folders of dsgd 0.3, form a first request. The `skipped` requests are not
+    Runs that no request lists, as in a folder without an index, form a first request. The `skipped` requests are not
     opened; each is given by the name of its folder, with the names of its runs.
     """
     # A request is written before its runs, so a run that starts during this call is not taken for an old one.
@@ -287,7 +288,7 @@ def read_requests(folder: Path, skipped: Mapping[str, Sequence[str]] | None = No
 
 
 def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request:
-    """Return the request for runs without an index entry. It counts those that dsgd 0.3 counted, each once."""
+    """Return the request for runs without an index entry. Those of sweep.json count, or else all, each once."""
     listed: dict[str, Any] = {}
     with suppress(OSError, ValueError, KeyError, TypeError):
         rows = () if has_index else json_in(folder / SWEEP)["runs"]
@@ -308,7 +309,7 @@ def _unindexed(folder: Path, names: Collection[str], has_index: bool) -> Request
             not entry.excluded
             and (later := newest.setdefault((entry.label, settings_text(entry.config)), name)) != name
         ):
-            entries[name] = replace(entry, excluded=f"{later} is newer, with the same label and settings")
+            entries[name] = replace(entry, excluded=f"{later} {IS_NEWER}")
     return Request([*entries.values()])
 
 
@@ -362,11 +363,11 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
     return replaced
 
 
-def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ("twins", "metrics")) -> list[str]:
-    """Return the settings in which a run disagrees with what any release has recorded of another run.
+def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ()) -> list[str]:
+    """Return the settings in which a run disagrees with the record of another run.
 
-    A release without an index has recorded less of some parts that have no registered defaults, such as a networkx
-    graph. Its equivalence had fewer twins and metrics.
+    A run without an index entry has recorded less of some parts that have no registered defaults, such as a networkx
+    graph.
     """
 
     def agree(then: Any, now: Any) -> bool:
@@ -384,7 +385,7 @@ def _id(request: Request, entry: Entry) -> str:
 
 def _told_apart(old: Entry, new: Entry) -> bool:
     """Return True if two runs with equal settings have other values of a swept setting, which may be their length."""
-    # A label of an earlier release spells the key, unless the run was given in a list.
+    # The label of an entry without a digest spells the key, unless the run was given in a list.
     spelled = () if old.digest else (word.partition("=") for word in old.label.split())
     key = old.key or {name: value for name, _, value in spelled}
     if any(old.config.get(unit) != new.config.get(unit) for unit in EXTENT):
@@ -406,7 +407,7 @@ def shared_settings(configs: Sequence[Mapping[str, Any]]) -> set[str]:
 
 
 def settings_text(config: Mapping[str, Any], ignored: Collection[str] = ()) -> str:
-    """Return the settings of a run as a text, the same in all releases, without the digests of the user's own code."""
+    """Return the settings of a run as a text, without the digests of the user's own code."""
     return canonical(_settings(config, ignored))
 
 
@@ -453,7 +454,7 @@ def _unindexed_runs_share_label(runs: Sequence[StoredRun]) -> bool:
     """Return True if runs from before the index have one label and the same settings, apart from `EXTENT`."""
     old = [run for run in runs if not run.request.order]
     labels = [(run.entry.label, settings_text(run.entry.config, EXTENT)) for run in old if not run.replaced]
-    return len({*labels}) < len(labels) or any(run.entry.excluded not in ("", NOT_LISTED) for run in old)
+    return len({*labels}) < len(labels) or any(run.entry.excluded.endswith(IS_NEWER) for run in old)
 
 
 def _stale_runs(runs: Sequence[StoredRun]) -> list[StoredRun]:

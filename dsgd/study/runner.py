@@ -251,7 +251,7 @@ class StudyJob:
 
 
 def _default_components(settings: Any, words: Sequence[str]) -> list[str]:
-    """Return words that name the fields' defaults, to which dsgd 0.6 and earlier gave parameters without a name."""
+    """Return words that name the fields' defaults, which a job without `keeps_components` has left unnamed."""
     from dsgd.config.overrides import with_overrides
     from dsgd.training.settings.parts import default_of
     from dsgd.training.settings.registry import PARTS
@@ -425,7 +425,7 @@ def _refuse_other_study(folder: Path, study: Study) -> None:
     stem = Path(declared(StudyTraits, study).__file__ or study_name(study)).stem
     with suppress(OSError, ValueError):
         marking = json_in(folder / MARK)
-        # dsgd 0.1 marked the folder of `a.b.py` by `b` alone.
+        # The mark of `a.b.py` may also be `b` alone.
         if marking.get("study") == study_name(study) or marking == {"study": stem.rpartition(".")[2]}:
             return
     if not portable.is_carried(folder):

@@ -175,9 +175,10 @@ def test_dsgd_table(printed):
     assert_printed(text, "# ± #", mean_and_half)
     assert re.search(r"21 of 22 .*\(20 of 22\)", text)
     assert_printed(Path("a.tex").read_text("utf-8"), r"# \$\\pm\$ #", mean_and_half)
-    fixed = json.loads(printed("table", "--json", "--out", "a.csv"))
-    assert_printed(str(fixed["rows"]), "# ± #", mean_and_half)
-    assert_printed(Path("a.csv").read_text("utf-8"), "# ± #", mean_and_half)
+    values = json.loads(printed("table", "--json", "--out", "a.csv"))
+    assert_printed(str(values["rows"]), "# ± #", mean_and_half)
+    head = values["columns"][-1]
+    assert_csv(Path("a.csv").read_text("utf-8"), [head, f"{head} ± half the 95 % interval"], mean_and_half)
 
 
 def test_tables_in_python(found):

@@ -50,7 +50,7 @@ class Trainer:
     def __init__(self, fails=()):
         self.trained, self.fails = [], dict(fails)
 
-    def train(self, run, observers=()):
+    def train(self, run, observers=(), world=None, keeper=None):
         self.trained.append(run)
         for observer in observers:
             observer.measured({"step": 0, "value": run.seed % 2, "missing": math.nan})

@@ -240,10 +240,11 @@ def test_a_table_names_the_far_seed_in_print(sweep, dsgd_command):
     assert "seed 7 of batch_size = 4" in values["notes"][-1]
 
 
-def test_tabulate_warns_and_keeps_its_cells():
+def test_tabulate_without_flags_warns_and_keeps_its_cells():
     with pytest.warns(UserWarning, match="seed 7 of ring is far .*: test accuracy is 0.348, against 0.763 to 0.799"):
-        table = results(ring=ONE_FAILED, star=AGREEING).tabulate()
+        table = results(ring=ONE_FAILED, star=AGREEING).tabulate(flag=False)
     assert "seed" not in table.latex()
+    assert "(seed 7: 0.3" in results(ring=ONE_FAILED, star=AGREEING).latex()
 
 
 @pytest.mark.slow

@@ -245,7 +245,7 @@ def test_an_older_folder_in_the_middle_of_an_extension_continues_and_says_so(dsg
     Path("run/events.jsonl").write_text("".join(f"{json.dumps(event)}\n" for event in events))
     assert json.loads(dsgd_command("show", "run", "--json")[1])["status"] == "unfinished"
     assert dsgd.train(run, out="run", resume=True).history[-1]["step"] == 20
-    assert "by an earlier dsgd" in dsgd_command("show", "run")[1]
+    assert "without a check" in dsgd_command("show", "run")[1]
 
 
 def test_a_sweep_gives_the_reason_of_the_current_shorter_run(capsys):

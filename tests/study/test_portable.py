@@ -36,7 +36,7 @@ def report(settings, results):
 
 
 class NothingToTrain:
-    def train(self, run, observers=()):
+    def train(self, run, observers=(), world=None, keeper=None):
         pytest.fail("a finished run was trained again")
 
 
@@ -70,7 +70,7 @@ def test_runs_that_finished_before_an_error_are_in_the_file(finished, tmp_path):
         def __init__(self):
             self.left = 3
 
-        def train(self, run, observers=()):
+        def train(self, run, observers=(), world=None, keeper=None):
             self.left -= 1
             if not self.left:
                 raise RuntimeError("broken")

@@ -135,7 +135,7 @@ def test_runs_that_are_trained_together_share_their_time(run_study, monkeypatch)
         def packs(self, runs):
             return [[0, 1], [2, 3]]
 
-        def train_pack(self, runs, observers):
+        def train_pack(self, runs, observers, worlds, keepers):
             clock.sleep(20)
             return [self.train(run, some) for run, some in zip(runs, observers, strict=True)]
 
@@ -209,7 +209,7 @@ import os, signal, time
 from dsgd.backends.pool import train_in_pool
 from dsgd.backends.recording import RecordedGroup
 class Busy:
-    def train(self, run, observers):
+    def train(self, run, observers, world=None, keeper=None):
         print(os.getpid(), flush=True)
         os.kill(os.getppid(), signal.SIGKILL)
         time.sleep(600)

@@ -80,7 +80,7 @@ def test_every_reader_agrees_with_the_kept_weights_of_an_extended_sweep(dsgd_com
     assert float(text.splitlines()[1].split()[2]) == pytest.approx(accuracy, abs=0.006)
     dsgd_command("table", "s", "--y", "best.test_loss", "--spread", "ci", "--out", "t.csv")
     assert float(first_line("t.csv")["test loss at best step"]) == pytest.approx(loss)
-    assert json.loads(dsgd_command("table", "s", "--json")[1])["columns"] == ["runs", "test accuracy"]
+    assert json.loads(dsgd_command("table", "s", "--json")[1])["columns"] == found.tabulate().columns
     compared = json.loads(dsgd_command("compare", str(first), str(second), "--json")[1])["metrics"]
     assert sum(compared[f"best.{LOSS}"]) / 2 == pytest.approx(loss)
     for words in (["show", "s"], ["show", str(first)], ["compare", "s"]):

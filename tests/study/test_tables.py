@@ -229,17 +229,14 @@ def test_printed_intervals_stay_in_the_range_of_an_accuracy():
 @pytest.mark.parametrize("layout", [{}, {"rows": "method", "columns": "graph"}])
 def test_latex_has_a_note_in_place_of_a_constant_column(layout):
     found = Results({key.followed_by({"lr": 0.3}): rows for key, rows in results().items()})
-    assert "& lr &" in found.latex(**layout)
-    layout = layout | {"flag": True}
     assert found.latex(**layout).replace("% All runs have lr = 0.3.\n", "") == results().latex(**layout)
     assert "lr = 0.3" in found.latex(**layout)
     assert "& lr &" in found.latex(**layout, show="lr")
     assert "lr" in found.tabulate(**layout).columns
 
 
-@pytest.mark.parametrize("layout", [{"flag": True}, {"rows": "batch_size"}])
+@pytest.mark.parametrize("layout", [{}, {"flag": False}, {"rows": "batch_size"}])
 @pytest.mark.parametrize("names", [[], ["full"]])
 def test_rows_are_in_numeric_order(layout, names):
     found = Results({Key(batch_size=size): history(0.5) for size in (16, 4, 64, *names)})
     assert [row[0] for row in found.tabulate(**layout).rows] == ["4", "16", "64", *names]
-    assert [row[0] for row in found.tabulate().rows] == ["16", "4", "64", *names]  # as released programs index them

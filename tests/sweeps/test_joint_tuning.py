@@ -269,9 +269,9 @@ def test_a_loaded_parameter_at_its_default_is_not_blank():
     assert dsgd.load_runs("out").values_of("momentum") == [0.5, 0.9]
 
 
-def test_a_tuning_of_one_run_counts_its_trials_on_stderr(scored, capsys):
-    dsgd.tune(methods()["plain"], lr=GRID["lr"], seed=[0, 1], widen=0)
-    assert "Trials: 3. Each score is the mean over seed=0,1." in capsys.readouterr().err
+def test_a_tuning_of_one_run_counts_its_trials(scored):
+    tuned = dsgd.tune(methods()["plain"], lr=GRID["lr"], seed=[0, 1], widen=0)
+    assert "Trials: 3. Each score is the mean over seed=0,1." in repr(tuned)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Whole runs with names are methods: the names label tables and figures, and released labels still select."""
+"""Whole runs with names are methods: the names label tables and figures, and select the runs."""
 
 import pickle
 
@@ -32,16 +32,16 @@ def test_the_names_label_tables_and_figures_also_after_reloading(form, settings,
     assert "baseline" in dsgd_command("table", "out")[1]
 
 
-def test_released_labels_still_select_their_runs():
+def test_the_names_select_their_runs():
     by_name = dsgd.sweep(methods(), out="dict")
     assert dict(by_name) == {name: by_name.result(run=name).history for name in ("ours", "baseline")}
     assert "other" not in by_name
     assert len(dsgd.load_runs("dict").select(algorithm="gradient_tracking")) == 1
 
     named = dsgd.sweep(dsgd.named(methods()), seed=[0, 1], out="named")
-    assert named[Key(run=1, seed=0)] == named[Key(run="baseline", seed=0)] == by_name["baseline"]
+    assert named[Key(run="baseline", seed=0)] == by_name["baseline"]
     for results in (named, dsgd.load_runs("named")):
-        assert results.select(run=1) == results.select(run="baseline")
+        assert results.select(run="baseline").values_of("seed") == [0, 1]
 
 
 def test_a_frame_of_nodes_keeps_the_names():

@@ -105,13 +105,13 @@ def test_all_readers_agree_in_names_order_and_colours(kind, dsgd_command, monkey
 
 
 @pytest.mark.slow
-def test_renaming_trains_nothing_and_old_labels_select(dsgd_command):
+def test_renaming_trains_nothing_and_recorded_values_select(dsgd_command):
     sweep([*GRAPHS.values()])
     returned = sweep([nx.Graph(graph, name=name) for name, graph in GRAPHS.items()])
     loaded = dsgd.load_runs("out")
     assert len([*Path("out/runs").iterdir()]) == 3
-    assert returned[Key(topology="Graph #3")] == loaded[Key(topology="loops")]
-    for results, old in ((returned, "Graph #3"), (loaded, "5 edges")):
+    assert returned[Key(topology="loops")] == loaded[Key(topology="loops")]
+    for results, old in ((returned, "loops"), (loaded, "5 edges")):
         assert results.values_of("topology") == NAMES
         assert results.select(graph=old).values_of("topology") == ["loops"]
         assert names_in(results.tabulate(rows={"topology": [old, "hubs"]})) == ["loops", "hubs"]
@@ -148,7 +148,7 @@ def test_free_keywords_and_recorded_settings_both_select_and_pair():
     graphs = {"hubs": "star", "caves": "ring"}
     dsgd.sweep(dsgd.grid(lambda net, trial: make(graphs[net], n=4, seed=trial), net=[*graphs], trial=[0, 1]), "out")
     loaded = dsgd.load_runs("out")
-    assert dict(next(iter(loaded))) == {"graph": "star", "seed": 0}
+    assert dict(next(iter(loaded))) == {"net": "hubs", "seed": 0}
     gains = [loaded.final(LOSS, net="hubs").minus(loaded.final(LOSS, net="caves"))]
     assert gains == [loaded.final(LOSS, graph="star").minus(loaded.final(LOSS, topology="ring"))]
     assert [row[0] for row in loaded.tabulate().rows] == ["hubs", "caves"]
@@ -230,11 +230,11 @@ def test_a_recorded_value_wins_over_a_free_keyword():
 
 
 @pytest.mark.thorough
-def test_a_keyword_that_spells_a_setting_only_labels_and_selects():
+def test_a_keyword_that_spells_a_setting_labels_and_selects():
     loaded = load_factory("model", {"small": {"model": "linear"}, "big": {"model": "mlp"}})
-    assert [*loaded.groups("model")["mlp",]] == [*loaded.select(model="big")]
+    assert [*loaded.groups("model")["big",]] == [*loaded.select(model="big")] == [*loaded.select(model="mlp")]
     assert [row[0] for row in loaded.tabulate().rows] == ["small", "big"]
-    assert [row[0] for row in loaded.tabulate(labels={"mlp": "MLP"}).rows] == ["linear", "MLP"]
+    assert [row[0] for row in loaded.tabulate(labels={"big": "MLP"}).rows] == ["small", "MLP"]
     gains = [loaded.final(LOSS, model="big").minus(loaded.final(LOSS, model=name)) for name in ("small", "linear")]
     assert gains[0] == gains[1]
 
@@ -249,27 +249,26 @@ def test_recorded_settings_group_across_a_keyword():
 
 
 @pytest.mark.slow
-def test_scripts_keep_recorded_columns_and_labels(dsgd_command):
-    load_factory("method", {"sharp": {"gradient": "sam"}, "base": {}})
-    assert "SAM" in dsgd_command("table", "out", "--label", "sam=SAM")[1]
+def test_python_and_the_commands_give_one_table_with_the_names(dsgd_command):
+    loaded = load_factory("method", {"sharp": {"gradient": "sam"}, "base": {}})
+    table = loaded.tabulate()
+    assert dsgd_command("table", "out", "--out", "table.csv")[1].startswith(str(table))
+    assert Path("table.csv").read_text("utf-8") == table.csv()
+    assert json.loads(dsgd_command("table", "out", "--json")[1])["columns"] == table.columns
+    assert table.columns[0] == "method"
     assert "SAM" in dsgd_command("table", "out", "--label", "sharp=SAM", "--json")[1]
-    columns = json.loads(dsgd_command("table", "out", "--json")[1])["columns"]
-    assert (columns[:2], columns[-1]) == (["gradient", "rho"], "method")
     run = json.loads(dsgd_command("show", "out", "--json")[1])["summary"]["runs"][0]
-    assert (run["values"]["gradient"], run["names"]["method"]) == ("sam", "sharp")
+    assert run["values"]["method"] == "sharp"
 
 
-@pytest.mark.thorough
-def test_a_dict_of_settings_keeps_its_labels_and_objects():
+@pytest.mark.slow
+def test_a_dict_of_settings_has_the_names_and_a_component_selects_its_runs():
     graphs = [nx.Graph(graph, name=name) for name, graph in GRAPHS.items()]
-    returned = dsgd.sweep(SMALL | {"topology": graphs, "gradient": [Sam(0.1)]}, "out")
-    labels = ["Graph #1", "Graph #2", "Graph #3"]
-    assert yaml.safe_load(yaml.safe_dump(returned.values_of("topology"))) == labels
-    assert names_in(returned.tabulate()) == dsgd.load_runs("out").values_of("topology") == NAMES
-    assert returned.tabulate(labels={"Graph #1": "Star"}).rows[0][0] == "Star"
-    pytest.importorskip("pandas")
-    assert [*returned.to_dataframe()["topology"].unique()] == labels
-    assert [*returned.table()["gradient"]] == [Sam(0.1)] * 3
+    returned = dsgd.sweep(SMALL | {"topology": graphs, "gradient": [Sam(0.1), Sam(0.2)]}, "out")
+    for results in (returned, dsgd.load_runs("out")):
+        assert yaml.safe_load(yaml.safe_dump(results.values_of("topology"))) == NAMES
+        assert results.tabulate(labels={"hubs": "Star"}).rows[0][0] == "Star"
+        assert results.select(gradient=Sam(0.2)).values_of("gradient") == ["sam(rho=0.2)"]
 
 
 @pytest.mark.thorough

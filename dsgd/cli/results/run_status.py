@@ -176,7 +176,7 @@ def _of_run(folder: Path) -> Facts:
 
 
 def _extensions(folder: Path) -> Facts:
-    """Describe a longer run that has not finished, and an extension whose past steps no release has compared."""
+    """Describe a longer run that has not finished, and an extension whose past steps were not compared."""
     found = {}
     if has_longer(folder):
         longer = _status(folder / LONGER)
@@ -185,7 +185,7 @@ def _extensions(folder: Path) -> Facts:
         found["longer_run"] = f"{length}: {status} at step {longer.get('steps', 0)}, in {folder / LONGER}"
     events = read_if_intact(read_events, folder) or []
     if any(event.get("event") == "extended" and not event.get("same_steps") for event in events):
-        found["extended"] = f"by an earlier dsgd; the learning rates in {METRICS} may differ from the schedule below"
+        found["extended"] = f"without a check; the learning rates in {METRICS} may differ from the schedule below"
     return found
 
 

@@ -85,7 +85,7 @@ def table_of_means(finished: Results, last: bool = False) -> PaperTable | None:
         metrics = finished._reported(metrics)
     elif FULL_EPSILON in finished._reported(metrics):
         metrics.append(FULL_EPSILON)
-    return finished.tabulate(*metrics, rows=rows, percent=True, bold=swept[0][-1] if ranked else False, flag=True)
+    return finished.tabulate(*metrics, rows=rows, percent=True, bold=swept[0][-1] if ranked else False)
 
 
 def overview(reading: Reading, finished: Results, started: Results) -> Overview:

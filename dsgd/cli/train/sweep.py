@@ -56,7 +56,7 @@ def default_folder(typed: TypedSettings, name: str) -> Path:
         digest = hashlib.sha256(json.dumps([settings, sorted(typed.sweep.swept)], sort_keys=True).encode())
         return Path("runs") / run_folder.valid_name(f"sweep-{name[:80]}-{digest.hexdigest()[:8]}")
 
-    # The name covers the length, as in all releases. A longer sweep goes to the folder of the shorter one.
+    # The name covers the length. A longer sweep goes to the folder of the shorter one.
     unit = run_folder.unit_of(told)
     for other in () if named(told).exists() else sorted(Path("runs").glob(f"sweep-{name[:80]}-*/{INDEX}")):
         stored = {entry.config.get(unit) or 0 for one in read_requests(other.parent)[0] for entry in one.entries}

@@ -8,13 +8,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 from dsgd.cli import output
 from dsgd.cli.plugins import config_file
-from dsgd.cli.results.next_commands import argument, stored_command
+from dsgd.cli.results.next_commands import argument
 from dsgd.cli.train.dry_run import tell_cost, tell_missing_declarations
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
@@ -27,7 +26,7 @@ from dsgd.storage.mirror import storage_option
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.safe_yaml import to_text
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import read_requests, refuse_foreign
+from dsgd.study.run_store import refuse_foreign
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.convex_runs import names_optimum
 from dsgd.study.sweeps.jobs import execute
@@ -63,12 +62,8 @@ def conduct(
     points, skipped = points_of(settings, options["skip_unsupported"], _own_choices(settings, options))
     job = job_of(settings, points, skipped, options)
     folder = out or default_folder(settings, f"tuned-{points[0].config.name}")
-    if job.validation is None:
-        # dsgd 0.4 held out a tenth of any data. The same command must find those runs again.
-        commands = (stored_command(folder, job.kind, request) for request in read_requests(folder / TUNING)[0])
-        begun = any(("--validation", str(HELD_OUT)) in pairwise(words) for words in commands)
-        if begun or any(point.config.run.task.data.load().validation is None for point in points):
-            job = replace(job, validation=HELD_OUT)
+    if job.validation is None and any(point.config.run.task.data.load().validation is None for point in points):
+        job = replace(job, validation=HELD_OUT)
     if dry_run:
         refuse_foreign(folder, job.kind)
         planned = [{"label": point.label, "values": settings.sweep.values(point.choice)} for point in points]
@@ -94,8 +89,6 @@ def _own_choices(settings: TypedSettings, options: dict[str, Any]) -> list[dict[
     A setting that all of them lack stays, so that its error names the known ones.
     """
     choices, searched = [*settings.sweep.choices()], _search_names(options)
-    if options["skip_unsupported"] and len(searched) == 1:  # scripts rely on those combinations being skipped
-        return choices
     for name in [name for name in searched if name in settings.sweep.swept and name not in RATES]:
         own = [choice if _has(settings, choice, name, searched) else without(choice, name) for choice in choices]
         if any(name in choice for choice in own):

@@ -16,11 +16,13 @@ from dsgd.study.analysis.keys import (
     Key,
     columns_of,
     group_alike,
+    is_plain,
     labels_of,
     selectors,
     setting_name,
     settings_of,
 )
+from dsgd.study.analysis.names import component_name
 from dsgd.targets import did_you_mean
 from dsgd.training.recipe.lr_scaling import LrScaling
 
@@ -61,7 +63,7 @@ def scaled_rates(configs: Sequence[Mapping[str, Any]]) -> dict[str, list[float |
 def _lr_factor(config: Mapping[str, Any]) -> float | None:
     try:
         return LrScaling(**config["lr_scaling"]).factor(config["batch_size"], config["topology"]["n"])
-    except KeyError, TypeError, ValueError:  # the run has no scaling, or its subclass of `Run` uses the name
+    except KeyError, TypeError, ValueError:  # the run has no scaling
         return None
 
 
@@ -154,8 +156,9 @@ def resolved(keys: Collection[Key], names: Names) -> Names:
 
 
 def _as_shown(keys: Collection[Key], spelled: Sequence[Key], name: str, values: Sequence[Any]) -> list[Any]:
-    """Return an option's values as the `spelled` keys show them: the name for an object, or for a label of dsgd 0.5."""
-    if not any(key._alias for key in keys):
+    """Return an option's values as the `spelled` keys show them: the name for an object or a recorded value."""
+    has_objects = not all(is_plain(value) for key in keys for _, value in key.settings)
+    if not has_objects and not any(key._alias for key in keys):
         return listed(values)
     shown = []
     for value in listed(values):
@@ -163,12 +166,6 @@ def _as_shown(keys: Collection[Key], spelled: Sequence[Key], name: str, values: 
         labels = (settings_of(own).get(name) for key, own in zip(keys, spelled, strict=True) if key.fits(wanted))
         shown += [*dict.fromkeys(labels)] or [value]
     return shown
-
-
-def texts_of(keys: Iterable[Key]) -> set[str]:
-    """Return the texts that tables and legends have for the settings of keys."""
-    pairs = (pair for key in keys for pair in key.shown)
-    return {text for name, value in pairs for text in (name, as_typed(value), named_value(name, value))}
 
 
 def resolve_options[Options: Any](keys: Collection[Key], options: Options, *fields: str) -> Options:
@@ -316,6 +313,8 @@ def _means(wanted: Any, value: Any) -> bool:
     """True if `wanted` is the value, or spells it as a table or an override does: 1e-1, true, null, [64,32]."""
     from dsgd.storage.safe_yaml import read_text
 
+    if isinstance(value, str) and value == component_name(wanted):
+        return True
     if isinstance(wanted, str) and not isinstance(value, str):
         if wanted in (value_text(value), as_typed(value)):
             return True

@@ -1,4 +1,4 @@
-"""Find a run's best step and its epsilon of the full length in what the run has recorded, in any release."""
+"""Find a run's best step and its epsilon of the full length in what the run has recorded."""
 
 from __future__ import annotations
 

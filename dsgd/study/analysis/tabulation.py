@@ -73,7 +73,7 @@ class Layout:
     over: str | Sequence[str] = ()
     labels: Mapping[str, str] = field(default_factory=dict)
     target: Targets = ()
-    flag: bool = False
+    flag: bool = True
 
     def __post_init__(self) -> None:
         check_spread("spread", self.spread, [*SPREADS])
@@ -181,7 +181,7 @@ def table(
     run_symptoms = _symptoms_of(grid.arms, symptoms or {})
     if layout.flag:
         blocks = _with_daggers(grid, blocks, means, run_symptoms)
-    else:  # programs rely on the text of the cells
+    else:
         for sentence in (*count_symptoms(run_symptoms), *far_seeds):
             warnings.warn(sentence, stacklevel=4)
         run_symptoms, far_seeds = [], []
@@ -294,8 +294,6 @@ def _entries_of(blocks: Sequence[Block]) -> list[Entry]:
 
 def _constant_columns(grid: _Grid, layout: Layout) -> list[int]:
     """Return the indices of the columns with a setting that all runs share, unless the user asked for it."""
-    if not layout.flag:  # programs rely on the columns of their LaTeX
-        return []
     asked = listed(layout.rows)
     if layout.show:
         asked += listed(layout.show)
@@ -397,8 +395,8 @@ def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
     if layout.is_list:
         rows, shown = [name for name in arms.names if name in (*rows, *shown)], []
     cells = {(at[: len(rows)], at[len(rows) :]): runs for at, runs in arms.groups([*rows, *columns]).items()}
-    as_list = arms.as_listed(rows) if layout.flag else [*arms.groups(rows)]  # programs rely on the order of rows
-    return _Grid(arms, rows, columns, shown, over, as_list if layout.is_list else arms.ordered(rows), cells)
+    lines = arms.as_listed(rows) if layout.is_list else arms.ordered(rows)
+    return _Grid(arms, rows, columns, shown, over, lines, cells)
 
 
 def _setting(arms: Arms, run: int, name: str, layout: Layout) -> Entry:

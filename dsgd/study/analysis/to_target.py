@@ -32,7 +32,7 @@ class Arrivals(Mapping[Key, Arrival]):
         symptoms: Returns each run's signs of failed training, which tables mark.
     """
 
-    _symptoms: Callable[[], Mapping[Key, list[Symptom]]] = dict  # a pickle of 0.3.0 has none
+    _symptoms: Callable[[], Mapping[Key, list[Symptom]]] = dict  # a pickle may have none
 
     def __init__(
         self,
@@ -89,6 +89,6 @@ class Arrivals(Mapping[Key, Arrival]):
         """Return the medians, with marks in place of warnings, or the reason why there are none."""
         try:
             with filtered_warnings("ignore"):
-                return self.tabulate(flag=True)._shortened()
+                return self.tabulate()._shortened()
         except (OSError, ValueError) as error:
             return plain_table([str(self.target)], [], [str(error)])

@@ -33,5 +33,5 @@ def tuning_table(folder: Path) -> Table | None:
         return None
     # Tuning runs have the validation set as their test set.
     labels = {name: name.replace("test ", "validation ") for name in map(in_print, columns)}
-    scores = results.tabulate(*columns, percent=True, labels=labels, flag=True)
+    scores = results.tabulate(*columns, percent=True, labels=labels)
     return Table("Tuning", scores.columns, scores.rows, " ".join([caption, *scores._notes("Bold")]), names=True)

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.recording.checkpointing import Keeping
-from dsgd.recording.display.console import say
 from dsgd.recording.train_run import named_backend
 from dsgd.study.analysis.keys import RUN
 from dsgd.study.analysis.names import Named, taking_names
@@ -42,7 +41,7 @@ if TYPE_CHECKING:
 
 
 class _Each(tuple[str, ...]):
-    """The default of `by`: no names for a function, as released, and otherwise all swept settings except seeds."""
+    """The default of `by`: no names for a function, and otherwise all swept settings except seeds."""
 
 
 EACH: Any = _Each()
@@ -176,8 +175,6 @@ def tune(
         warnings.warn(sentence, stacklevel=3)
 
     best_lines = searched.best_lines(choices)
-    # Programs rely on the tables and the printed form of a tuning that dsgd 0.6 could do.
-    is_released = len(searched.names) == 1 and len(best_lines) == len(arms) and not isinstance(build, MethodsGrid)
     each: dict[Key, dict[str, Any]] = grid(dict, **values)
     runs = {}
     for key, one in each.items():
@@ -185,16 +182,13 @@ def tune(
         if line := best_lines.get(Key(**{name: one[name] for name in by})):
             one |= searched.best_values(line, choices[line])
         # Tables show the tuned values. Keys that differed in them would not pair the arms' runs by seed.
-        following = {} if is_released else {name: one[name] for name in searched.names}
+        following = {name: one[name] for name in searched.names}
         runs[key.shown_as(Key(**one)).followed_by(following)] = build(**one)
     by_arm = {arm: choices[line] for arm, line in best_lines.items()}
     tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, searched.names[0])
     tuned._out = str(out or tuned._out)
     trials = searched.trials(grids, choices)
     note = trials_note(trials, pooled_settings(others), choices.values())
-    if is_released and not _pooled(others):
-        say(note)
-        note = ""
     tuned._tried = Tried(searched, choices, [*trials], note)
     return tuned
 

@@ -48,7 +48,7 @@ class Tuned(Mapping[Key, Run]):
     >>> scores = tuned.to_dataframe()  # doctest: +SKIP
     """
 
-    _setting = "lr"  # for the pickles of dsgd 0.3
+    _setting = "lr"  # for a pickle that lacks it
     _out = "runs/tuned"  # the folder that it suggests for the final runs
 
     def __init__(

@@ -39,5 +39,5 @@ class Description:
     columns: tuple[Column, ...] = ()
     classes: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
-    rows: tuple[int, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})  # those of 0.4 lack it
+    rows: tuple[int, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})
     encoding: Encoding = field(default=NO_ENCODING, repr=False, compare=False, metadata={"dsgd_digest": False})

@@ -2,7 +2,7 @@
 
 The hash is part of the file, so no crash or copy separates the two. It is that of the whole file with zeros in place of
 its digits. It stands between two markers near the file's start or end, where the format allows a comment. One damaged
-byte leaves one marker, so the file never passes for one without a hash, as dsgd 0.4 and other programs write them.
+byte leaves one marker, so the file never passes for one without a hash, as other programs write them.
 """
 
 from __future__ import annotations

@@ -272,7 +272,7 @@ def _in_checkpoint(path: PurePosixPath) -> bool:
 
 
 def refuse_address(out: str | Path, key: str = "out") -> None:
-    """Raise ConfigError for an address in place of a local path, unless an earlier release has made that folder."""
+    """Raise ConfigError for an address in place of a local path, unless a folder of that name exists."""
     if (found := re.match(r"([A-Za-z][\w+.-]+):[/\\]", os.fspath(out))) and not os.path.exists(out):
         raise ConfigError(
             f"{key}: got an address ({found[1]}://); expected a local path. To keep a run on shared storage, "

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 ATTACKERS = "attackers"  # in a file's metadata, for those who read it without its run
-WITH_RECORD = "with_model_record"  # likewise; dsgd 0.5 and earlier wrote no model record
+WITH_RECORD = "with_model_record"  # likewise; a file without this key had no model record
 
 
 class SavedLeaves(dict[str, "Tensor"]):

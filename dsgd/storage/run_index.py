@@ -23,7 +23,7 @@ from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.locks import LOCK, Busy, refuse_busy
 
 INDEX, REQUEST, JOB = "run_index", "request.json", "job.json"
-NAMED = "named.json"  # dsgd 0.5 refuses a request's file with a further key
+NAMED = "named.json"  # beside the request's file, whose keys are fixed
 TUNING = "tuning"  # a folder of their own keeps validation scores out of the tables of a sweep with the same `out`
 
 
@@ -35,9 +35,9 @@ class Entry:
         name: Its folder in `runs`; empty for a combination of settings that is not supported.
         label: Its name in messages.
         key: The swept settings with their values; empty for a run that was given in a list.
-        digest: Identifies all that decides its result; empty in a folder of dsgd 0.3 or earlier.
+        digest: Identifies all that decides its result; empty for a run that no index lists.
         config: Its full configuration.
-        excluded: The reason why it is not supported, or why an earlier release has not counted it.
+        excluded: The reason why it is not supported, or why its request has not counted it.
         code_digest: Identifies its code, data and files, without its settings.
         scheme: The version of these digests. Those of another version say nothing.
         classes: The digests of the custom components' classes by name, by which tables tell versions apart.
@@ -66,7 +66,7 @@ class Request:
         order: The position among the folder's requests. Runs that were there before the index have 0.
         trains: The names of the runs that were unfinished when it started.
         options: The backend, the checkpoint settings and the experiment loggers, for `dsgd resume`.
-        directory: The digest of the working directory. This and the following are empty for dsgd 0.4 or earlier.
+        directory: The digest of the working directory. This and the following are empty if the file lacks them.
         configs: The contents of the command's configuration file, by its name.
         files: The SHA-256 of each graph, matrix, weights or network file that the runs read, by its name.
         plugins: The names and hashes of the Python files that the command has loaded, also that of a study.

@@ -21,6 +21,8 @@ from dsgd import data as readers
 from dsgd.data import IndexLists, from_hugging_face, from_torch, per_replica, with_validation
 from dsgd.data.derived.source_rows import user_rows
 from dsgd.data.returned import source_of
+from dsgd.recording.stored import migrations
+from tests.helpers.worlds import forget_corrections
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -364,13 +366,11 @@ def test_the_readers_of_hugging_face_match_classes_by_name():
 def as_0_6():
     """Write folders that count index lists, classes and validation splits as dsgd 0.6.0 did."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dsgd.training.task.is_renumbered", lambda data: False)
-        patch.setattr("dsgd.training.provenance.corrections.is_renumbered", lambda data: False)
+        patch.setattr("dsgd.training.task.counting_rows", lambda lists, data: lists)
         patch.setattr("dsgd.data.conversion.class_labels.common_classes", lambda declared, trained: {})
         patch.setattr("dsgd.data.adapters.frames.validated_by", lambda splits, train, test: None)
-        patch.setattr("dsgd.recording.identity.recorded_corrections", lambda run: [])
-        patch.setattr("dsgd.storage.host.__version__", "0.6.0")
         yield
+    forget_corrections(".", *migrations.CORRECTIONS, release="0.6.0", sampling="seeded", fits_outputs=True)
 
 
 def listed_fifth():
@@ -379,7 +379,7 @@ def listed_fifth():
 
 
 CORRECTED = {
-    "keeps the shards of dsgd 0.6": listed_fifth,
+    "index lists counted the examples": listed_fifth,
     "numbers of their ClassLabel": lambda: run_on(from_torch(Encoded(frame()), Encoded(frame(ROWS[Y > 0])))),
     "validation split was ignored": lambda: run_on(from_hugging_face(three(frame), x="x")),
 }
@@ -405,12 +405,11 @@ def test_older_folders_keep_their_numbers_and_sweeps_retrain(fault, capsys):
 
 
 @pytest.mark.slow
-def test_an_older_folder_continues_on_its_shards():
+def test_an_older_folder_does_not_continue_on_other_shards():
     with as_0_6():
         dsgd.train(listed_fifth(), out="old")
-        uninterrupted = dsgd.train(listed_fifth(), steps=3)
-    continued = dsgd.train(listed_fifth(), steps=3, out="old", resume=True)
-    torch.testing.assert_close(continued.params, uninterrupted.params, rtol=0, atol=0)
+    with pytest.raises(dsgd.ConfigError, match=r"index lists counted the examples.*pretraining=saved"):
+        dsgd.train(listed_fifth(), steps=3, out="old", resume=True)
 
 
 def test_the_data_in_an_older_pickle_keep_their_rows():

@@ -15,6 +15,7 @@ from dsgd.recording.stored.opening import OpenRun
 from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.storage.identity_file import IDENTITY
 from dsgd.storage.manifest import MANIFEST
+from dsgd.study.sweeps.catalog import CATALOG
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import origin
 
@@ -49,6 +50,8 @@ def corrections_for(run):
 
 def forget_corrections(folder, *corrections, release=None, **record):
     """Let the runs in a folder lack corrections. `release` has written them, with these entries in identity.json."""
+    for catalog in Path(folder).rglob(CATALOG):  # its lines count only for the version that wrote them
+        catalog.unlink()
     for file in Path(folder).rglob(IDENTITY):
         content = json.loads(file.read_text())
         content["corrections"] = [name for name in content["corrections"] if name not in corrections]

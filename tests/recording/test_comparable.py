@@ -49,17 +49,15 @@ def test_runs_of_this_release_are_upgraded_only_for_their_spelling(records, upgr
     assert len(upgrades) == count
 
 
-@pytest.mark.parametrize("age", ["version", "setting", "parameter", "loss"])
+@pytest.mark.parametrize("age", ["version", "setting", "parameter"])
 def test_an_older_run_is_upgraded(records, upgrades, tmp_path, age):
     old = replace(records["plain"], path=tmp_path)
     if age == "version":
         old = replace(old, environment={"versions": {"dsgd": "0.4.0"}})
     elif age == "setting":
         old = replace(old, config={name: value for name, value in old.config.items() if name != "evaluation"})
-    elif age == "parameter":
-        old = replace(old, config=old.config | {"optimizer": {"name": "sgd"}})
     else:
-        (tmp_path / "identity.json").write_text(json.dumps({"parts": {}, "numbers": [], "fits_outputs": False}))
+        old = replace(old, config=old.config | {"optimizer": {"name": "sgd"}})
     comparable_records([records["plain"], old])
     assert upgrades
 

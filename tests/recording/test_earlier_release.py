@@ -1,6 +1,7 @@
 """Folders as dsgd 0.2.0 stored them are compared with today's runs, and say where its numbers were wrong."""
 
 import json
+import re
 import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -126,15 +127,18 @@ def test_tf32_was_wrong_on_a_gpu_only():
 
 
 @pytest.mark.slow
-def test_a_table_that_is_read_differently_names_the_release(dsgd_command):
+def test_a_table_that_is_read_differently_names_the_release(dsgd_command, capsys):
     """One more ward stands for two codes that 0.2.0 took for one."""
     table, doubt = Path("patients.csv"), "this release may read the same table differently.*use dsgd 0.2.0"
     run = stored(dsgd.Run(task=TABLE, **SMALL))
     table.write_text(table.read_text().replace(",b,", ",z,", 8).replace("74,", "75,"))
     result = dsgd.load("table")
-    for refused in (result.model, result.probe, dsgd.load("table", result.run).model):
-        with pytest.raises((ConfigError, InputError), match=doubt):
+    for refused in (result.model, dsgd.load("table", result.run).model):
+        with pytest.raises(InputError, match=r"1.weight with shape \(4, 4\); expected \(4, 5\)"):
             refused()
+    assert re.search(doubt, capsys.readouterr().err)
+    with pytest.raises(InputError, match=r"other examples in patients\.csv"):
+        result.probe()
     for words in (("probe", "table"), ("resume", "table"), ("resume", "old", "steps=3")):
         assert "may read the same table differently" in dsgd_command(*words)[2]
     with pytest.raises(ConfigError, match=doubt):

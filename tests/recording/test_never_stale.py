@@ -14,6 +14,7 @@ from dsgd.ensemble import rng
 from dsgd.gradients import Sam
 from dsgd.introspection.digests import read
 from dsgd.recording.recorded import Recorder
+from dsgd.recording.stored import migrations
 from dsgd.training.settings.registry import KINDS
 from tests.helpers.worlds import fault_warning
 from tests.recording.test_edited_components import CASES, SMALL
@@ -489,21 +490,32 @@ def test_the_seeds_of_an_earlier_release_stay_beside_new_ones(monkeypatch):
     shutil.copytree(folders / "own_sweep", "own_sweep")
     shutil.copy(folders / "own_runs.py", ".")
     monkeypatch.delitem(sys.modules, "own_runs", raising=False)
+    # An edit of the file's import would count as other code.
+    moved = importlib.import_module("dsgd.metrics.numerics.equivalence.gradient_comparison")
+    monkeypatch.setitem(sys.modules, "dsgd.metrics.gradient_comparison", moved)
     dsgd.sweep(dsgd.grid(importlib.import_module("own_runs").own_model, seed=[0, 1, 2]), "own_sweep")
     del sys.modules["own_runs"]
     assert len([*Path("own_sweep/runs").iterdir()]) == 3
     assert sorted(map(str, dsgd.load_runs("own_sweep"))) == ["seed=0", "seed=1", "seed=2"]
 
 
-def test_a_correction_is_told_by_the_record_within_one_version(monkeypatch):
+def test_a_new_correction_trains_a_sweep_again_beside_its_old_folder(monkeypatch):
+    def contents(folder):
+        return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
     run = dsgd.Run(**SMALL)
     first = dsgd.sweep([run], "sweep").result().folder
-    monkeypatch.setitem(corrections.FAULTS, "new", "all was wrong")
-    for module in (corrections, fingerprint):
-        monkeypatch.setattr(module, "corrections", lambda run: ["new"])
-    second = dsgd.sweep([run], "sweep").result().folder
-    warnings = [fault_warning(folder, run) for folder in (first, second)]
-    assert ["all was wrong" in warning for warning in warnings] == [True, False]
+    before = contents(first)
+    fault = migrations.Fault("new", "all was wrong", lambda run: True)
+    monkeypatch.setattr(migrations, "FAULTS", (*migrations.FAULTS, fault))
+    corrections = (*migrations.CORRECTIONS, "new")
+    for module in ("stored.migrations", "recorded", "resumed"):
+        monkeypatch.setattr(f"dsgd.recording.{module}.CORRECTIONS", corrections)
+    second, third = (dsgd.sweep([run], "sweep").result().folder for _ in ("trains", "reuses"))
+    assert first != second == third
+    assert contents(first) == before
+    assert ["all was wrong" in fault_warning(folder, run) for folder in (first, second)] == [True, False]
+    assert dsgd.load_runs("sweep").result().folder == second
 
 
 def test_a_lazy_run_of_an_earlier_scheme_is_never_reused(monkeypatch):

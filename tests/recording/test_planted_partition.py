@@ -5,6 +5,8 @@ import json
 import pytest
 
 import dsgd
+from dsgd.recording.stored import migrations
+from tests.helpers.worlds import forget_corrections
 from tests.recording.test_edited_components import SMALL
 from tests.recording.test_same_run import interrupt
 
@@ -14,6 +16,8 @@ pytestmark = pytest.mark.slow
 def stored(folder, topology, release, networkx):
     run = dsgd.Run(**SMALL | {"topology": topology, "n": 8, "steps": 6})
     interrupt(run, folder)
+    if release == "0.7.0":
+        forget_corrections(folder, migrations.ONE_PARTITION)
     environment = json.loads((folder / "env.json").read_text())
     environment["versions"] |= {"dsgd": release, "networkx": networkx}
     (folder / "env.json").write_text(json.dumps(environment))
@@ -22,10 +26,10 @@ def stored(folder, topology, release, networkx):
 
 def test_a_run_on_the_other_graph_does_not_continue(tmp_path, dsgd_command):
     run = stored(tmp_path / "run", "planted_partition", "0.7.0", "3.7")
-    with pytest.raises(ValueError, match=r"planted_partition was drawn differently by networkx 3\.7"):
+    with pytest.raises(ValueError, match=r"networkx 3\.7 drew another planted_partition"):
         dsgd.train(run, out=tmp_path / "run", resume=True)
     status, _, err = dsgd_command("resume", str(tmp_path / "run"))
-    assert (status, "drawn differently" in err) == (2, True)
+    assert (status, "drew another" in err) == (2, True)
 
 
 @pytest.mark.parametrize(

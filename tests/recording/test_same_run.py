@@ -279,9 +279,7 @@ def test_commands_refuse_a_changed_model_of_a_plug_in(tmp_path, dsgd_command):
 
 
 def as_released(monkeypatch):
-    """Let runs be made with an unknown digest and the sampling rule of dsgd 0.2.0."""
-    monkeypatch.setattr("dsgd.training.task.Task._legacy", True, raising=False)
-    monkeypatch.setattr("dsgd.recording.into_folder.with_rules", lambda run, old: run)
+    """Let runs be made with an unknown digest."""
     for user in (own, run_fields):
         monkeypatch.setattr(user, "digest", lambda value: uuid4().hex)
 

@@ -15,6 +15,7 @@ from dsgd.storage.run_folder import read_history
 from tests.helpers.commands import SMALL
 
 RELEASED = Path(__file__).parents[1] / "released"
+NEED_CODE = ("batch_norm", "plugin")
 UNTIL = {"name": "until", "trace_xi": 1e-5}
 
 
@@ -30,10 +31,13 @@ def edit(file, old, new):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
-def test_every_released_folder_gets_its_seconds_without_data_or_plugins(release, without_data, monkeypatch):
-    without_data()
+def test_every_released_folder_gets_its_seconds_unless_it_needs_custom_code(release, monkeypatch):
     monkeypatch.chdir(RELEASED / release / "folders")  # 0.1.0 did not copy a graph's file
     for config in sorted(Path().rglob("config.yaml")):
+        if config.parent.name in NEED_CODE:
+            with pytest.raises(InputError, match=r"no record of its messages .* dsgd.load\(folder, run\)"):
+                dsgd.clock(config.parent, "wan")
+            continue
         timeline, row = dsgd.clock(config.parent, "wan"), read_history(config.parent)[-1]
         # 0.2.0 counted the all-reduce of four replicas by its 12 edges.
         reduced = "diloco" in config.read_text() and "name: complete" in config.read_text()
@@ -46,7 +50,7 @@ def test_every_released_folder_gets_its_seconds_without_data_or_plugins(release,
     ("old", "new", "sentence"),
     [
         ("gossip: {name: once}", "gossip: {name: until, trace_xi: 0.1}", "gossip: got until, whose rounds depend on"),
-        ("algorithm: consensus", "algorithm: mine", "algorithm: got mine, your own, whose messages may depend on"),
+        ("algorithm: consensus", "algorithm: mine", "no record of its messages and needs your algorithm"),
         ("name: ring", "name: star", "got 99,200 bytes_sent from step 0 to 10; expected 74,400"),
     ],
 )

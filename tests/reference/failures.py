@@ -63,7 +63,7 @@ def on_off(s, edges, on, off, lengths):
     return [cycle[(start + s.t) % len(cycle)] for start in starts], reliable(s, edges)[1]
 
 
-def table(s, edges, absent_in=(), present_in=(), legacy=False):
+def table(s, edges, absent_in=(), present_in=()):
     listed = {node for node, start, stop in absent_in or present_in if start <= s.t < stop}
     return [(node in listed) != bool(absent_in) for node in range(len(s.replicas))], reliable(s, edges)[1]
 

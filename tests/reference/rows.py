@@ -207,7 +207,7 @@ ROWS = {
         row("participation", failures.participation, probability=[0.5, 0.7, 0.9, 1.0], per="round"),
         ON_OFF,
         row("table", failures.table, absent_in=AWAY),
-        row("table/present", failures.table, present_in=THERE, legacy=True),
+        row("table/present", failures.table, present_in=THERE),
         row("together", failures.together, parts=[LOSSY, ON_OFF]),
     ],
     "attack": [

@@ -13,10 +13,12 @@ import pytest
 import dsgd
 from dsgd.introspection.own_code import code_digest
 from dsgd.recording.recorded import Recorder
+from dsgd.recording.stored.migrations import FITTING_LOSS
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_folder import read_history
 from dsgd.training.provenance import own_modules, plugins
 from tests.helpers.fixtures import forget_files
+from tests.helpers.worlds import forget_corrections
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 
@@ -222,9 +224,8 @@ def test_the_code_shows_the_way_to_the_directory_of_a_folder_on_storage(command,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["tuning", "equivalence"])
-def test_a_folder_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command, kind):
-    interrupt(command, *KINDS[kind], *CODE, "--out", "out")
+def test_a_tuning_of_0_4_refuses_an_edited_configuration_and_an_edited_comment(command):
+    interrupt(command, *KINDS["tuning"], *CODE, "--out", "out")
     forget_files_as_0_4_did()
     changes = [
         ("c.yaml", "clip_norm: 1", "c.yaml now gives another clip_norm"),
@@ -360,13 +361,9 @@ def test_another_directory_at_the_same_path_is_not_the_original_one(tmp_path):
 
 
 @pytest.mark.slow
-def test_an_equivalence_of_0_4_names_its_ignored_override_and_its_lost_file(command):
-    interrupt(command, "equivalence", "c.yaml", "optimizer=sgd", *BRIEF, *CODE, "--out", "out")
+def test_a_tuning_of_0_4_names_its_lost_file(command):
+    interrupt(command, *KINDS["tuning"], *CODE, "--out", "out")
     forget_files_as_0_4_did()
-    mark = Path("out/equivalence.json")
-    mark.write_text(mark.read_text().replace("optimizer=sgd", "optimizer.momentum=0.5 optimizer=sgd"))
-    status, _, err = command("resume", "out", *CODE)
-    assert (status, "continue by: dsgd equivalence c.yaml optimizer=sgd " in err) == (2, True), err
     os.rename("c.yaml", "d.yaml")
     assert "0.4 or earlier, and needs that file" in command("resume", "out", *CODE)[2]
 
@@ -378,21 +375,19 @@ def begin_softmax_as_0_4_did(begin):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dsgd.training.validation.loss_choice.inspect_outputs", lambda *_, **__: None)
         begin()
-    Path("out/run_index/.catalog.jsonl").unlink()
-    for file in Path("out").rglob("identity.json"):
-        file.write_text(json.dumps(json.loads(file.read_text()) | {"fits_outputs": False}))
+    forget_corrections("out", FITTING_LOSS, release="0.4.0")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [pytest.param("sweep", marks=pytest.mark.thorough), "equivalence"])
-def test_a_softmax_folder_of_0_4_resumes_on_its_loss(command, kind):
+def test_a_softmax_folder_of_0_4_does_not_resume(command, kind):
     def begin():
-        command(*KINDS[kind], *CODE, "--out", "whole")
-        interrupt(command, *KINDS[kind], *CODE, "--out", "out")
+        interrupt(command, *KINDS[kind], "checkpoint_every=2", *CODE, "--out", "out")
 
     begin_softmax_as_0_4_did(begin)
+    before = results("out")
     status, _, err = command("resume", "out", *CODE)
-    assert (status, "wrong loss" in err, results("out")) == (0, True, results("whole")), err
+    assert (status, "probabilities for logits" in err, results("out")) == (2, True, before), err
 
 
 @pytest.mark.slow
@@ -405,7 +400,7 @@ def test_no_reader_averages_the_two_losses_that_0_5_has_mixed(command, monkeypat
 
     begin_softmax_as_0_4_did(lambda: command("run", "c.yaml", "seed=0,1", *CODE, "--out", "out"))
     with monkeypatch.context() as patch:
-        patch.setattr("dsgd.study.sweeps.placement.with_shared_rules", lambda folder, runs, entries: (runs, True))
+        patch.setattr("dsgd.study.sweeps.placement._refuse_mixture", lambda *_: None)
         patch.setattr("dsgd.recording.identity.undone_activation", lambda run: None)
         command("run", "c.yaml", "seed=2", "--sweep", *CODE, "--out", "out")
     assert counts() == [1, 2]

@@ -99,7 +99,6 @@ def test_zero_latencies_are_named_or_filled():
     with pytest.warns(UserWarning, match="4 of them at node West"):
         assert speeds(ZEROS, 3, time_unit="ms")[0, 2] == 0
     assert speeds(ZEROS, 3, time_unit="ms", gaps="median")[0, 2] == 0.08
-    assert speeds(ZEROS, 3, time_unit="ms", gaps="median", legacy="0.4")[0, 2] == 0
 
 
 def test_a_misspelt_node_is_named():
@@ -126,10 +125,10 @@ def test_nodes_with_such_names_are_no_header():
     assert speeds("node1,node2,hub\n0,1,2\n1,0,3\n2,3,0\n", 3, time_unit="s")[1, 2] == 3
 
 
-def test_a_stored_run_keeps_its_header_as_an_edge():
+def test_a_header_is_no_edge_even_if_n_counts_its_words():
     file = graph("g.csv", f"src_region,dst_region,latency\n{CITIES}").graph
-    with pytest.warns(UserWarning, match="header is read as an edge"):
-        assert Topology(file, 5, allow_disconnected=True).edge_count() == 4
+    with pytest.raises(ValueError, match="n: got 5; expected 3"):
+        Topology(file, 5, allow_disconnected=True).edge_count()
 
 
 def test_a_count_of_nodes_must_agree():

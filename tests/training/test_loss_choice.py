@@ -1,6 +1,5 @@
 """dsgd chooses the loss that fits a module's outputs, and trains as a plain PyTorch loop does with that loss."""
 
-import json
 from dataclasses import replace
 from functools import partial
 
@@ -10,10 +9,13 @@ from torch import nn
 from torch.nn import functional
 
 import dsgd
+from dsgd.errors import ConfigError, InputError
+from dsgd.recording.stored.migrations import FITTING_LOSS
 from dsgd.training.validation import loss_choice
 from dsgd.training.validation.module_check import check_of
 from tests.helpers.outputs import CASES, LABELS, Ends, Focal, Ids, X, run_of
 from tests.helpers.waiting import DEADLINE
+from tests.helpers.worlds import forget_corrections
 
 pytestmark = pytest.mark.filterwarnings("error:(loss|model)")
 
@@ -193,49 +195,46 @@ def train_as_before(monkeypatch, train, folder):
     with monkeypatch.context() as patch:
         patch.setattr(loss_choice, "inspect_outputs", lambda *_, **__: None)
         train()
-    (folder / "run_index" / ".catalog.jsonl").unlink(missing_ok=True)
-    for file in folder.rglob("identity.json"):
-        content = json.loads(file.read_text())
-        del content["fits_outputs"]
-        file.write_text(json.dumps(content))
+    forget_corrections(folder, FITTING_LOSS, release="0.4.0")
 
 
-@pytest.mark.parametrize(
-    ("case", "name"), [("softmax", "cross_entropy"), ("several probabilities", "binary_cross_entropy")]
-)
+@pytest.mark.parametrize("case", ["softmax", "several probabilities"])
 @pytest.mark.slow
-def test_a_folder_on_the_wrong_loss_opens_and_resumes_with_a_warning(case, name, tmp_path, monkeypatch, capsys):
+def test_a_folder_on_the_wrong_loss_opens_with_a_warning_and_does_not_continue(case, tmp_path, monkeypatch, capsys):
     labels, outputs, last, _ = CASES[case]
-    model, folder = partial(Ends, outputs, last), tmp_path / "old"
+    model, folder, fault = partial(Ends, outputs, last), tmp_path / "old", "probabilities for logits"
     run = run_of(model, LABELS[labels], fusion="never")
     train_as_before(monkeypatch, lambda: dsgd.train(replace(run), out=folder), folder)
-    for opened in (dsgd.load(folder, run), dsgd.load(folder, model=model, task=run.task)):
-        column = "test_loss_mean_model"
-        assert opened.measure("accuracy")[column] == pytest.approx(opened.history[-1][column])
-    assert capsys.readouterr().err.count("trained on the wrong loss") == 2
+    with pytest.warns(UserWarning, match=fault):
+        results = [dsgd.load(folder, model=model, task=run.task)]
+    results += [dsgd.load(folder, run), dsgd.train(run, out=folder, resume=True)]
+    assert capsys.readouterr().err.count(fault) == 2
+    for result in results:
+        assert fault in result.fault
+        assert result.model()(X).shape == (len(X), outputs)
+        for refused in (partial(result.measure, "accuracy"), result.probe):
+            with pytest.raises(InputError, match=fault):
+                refused()
 
-    resumed = dsgd.train(replace(run, steps=6), out=folder, resume=True)
-    assert capsys.readouterr().err.count("trained on the wrong loss") == 1
-    wrong = dsgd.train(replace(run, steps=6, loss={"name": name, "outputs": "logits"}))
-    assert resumed.history[-1] == wrong.history[-1] != dsgd.train(replace(run, steps=6)).history[-1]
+    with pytest.raises(ConfigError, match=f"{fault}.*pretraining=saved"):
+        dsgd.train(replace(run, steps=6), out=folder, resume=True)
 
 
 @pytest.mark.slow
-def test_a_sweep_on_the_wrong_loss_keeps_it_for_added_runs(tmp_path, monkeypatch, capsys):
+def test_a_sweep_on_the_wrong_loss_takes_another_seed_only_with_all_others(tmp_path, monkeypatch):
     run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"], fusion="never")
     old = tmp_path / "old"
-    train_as_before(monkeypatch, lambda: dsgd.sweep([replace(run)], old), old)
-    for seed in (0, 1):
-        result = dsgd.sweep([replace(run, seed=seed)], old).result()
-        assert capsys.readouterr().err.count("trained on the wrong loss") == 1
-    wrong = replace(run, seed=1, loss={"name": "cross_entropy", "outputs": "logits"})
-    assert result.history == dsgd.train(wrong).history
+    train_as_before(monkeypatch, lambda: dsgd.sweep(replace(run), seed=[0, 1], out=old), old)
+    for seeds in ([2], [1, 2]):
+        with pytest.raises(ConfigError, match=r"out: .*'seed=0'.*probabilities for logits.*all of its seeds"):
+            dsgd.sweep(run, seed=seeds, out=old)
     assert len([*(old / "runs").iterdir()]) == 2
-    assert [dict(key.settings) for key in dsgd.load_runs(old)] == [{"seed": 0}, {"seed": 1}]
 
-    assert result.run.loss == wrong.loss
-
-    # Another model has the right loss, also under the same name.
-    other = replace(run, model=partial(Ends, 3, lambda outputs: outputs.softmax(dim=-1)), seed=1)
-    assert dsgd.sweep([other], old).result().history == dsgd.train(other).history != result.history
-    assert "wrong loss" not in capsys.readouterr().err
+    dsgd.sweep(run, seed=[0, 1], out=old)
+    dsgd.sweep(run, seed=[2], out=old)
+    assert len([*(old / "runs").iterdir()]) == 5
+    stored = dsgd.load_runs(old)
+    assert [dict(key.settings) for key in stored] == [{"seed": 0}, {"seed": 1}, {"seed": 2}]
+    column = "test_loss_mean_model"
+    wanted = [dsgd.train(replace(run, seed=seed)).history[-1][column] for seed in range(3)]
+    assert [history[-1][column] for history in stored.values()] == pytest.approx(wanted)

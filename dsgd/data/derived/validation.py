@@ -5,14 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from numbers import Integral
-from typing import Any
 
 from dsgd.data.conversion.common_length import widened
 from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, changing_splits, with_split_rule
 from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.files.table_examples import Rows
-from dsgd.data.representatives import Order, order_of
+from dsgd.data.representatives import Order, in_blocks, order_of, representatives
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 
@@ -25,7 +24,7 @@ class Validated(ValidationSplit):
 
     - `source`: the data set
     - `size`: the number of validation examples
-    - `last`: take the last examples, as for a time series; if they are sorted by class, random ones all the same
+    - `last`: validate on the last training examples, or a table's last training rows, as for a time series
     """
 
     source: DataSource
@@ -49,13 +48,24 @@ class Validated(ValidationSplit):
 
 
 def holding_out_last[T](part: T) -> T:
-    """Return a part with `last` in each validation split that takes its examples by `HeldOut`."""
+    """Return a part with `last` in each validation split that would take the last examples if they were shuffled."""
+    return changing_splits(part, lambda split: {"last": True} if _needs_last(split) else {})
 
-    def changes_of(split: Any) -> dict[str, object]:
-        is_of_table = isinstance(split, Validated) and isinstance(split.source.load().train, Rows)
-        return {"last": True} if (isinstance(split, HeldOut) or is_of_table) and not split.last else {}
 
-    return changing_splits(part, changes_of)
+def _needs_last(split: object) -> bool:
+    if not isinstance(split, HeldOut | Validated) or split.last:
+        return False
+    order = order_of(split.source)
+    if order.train_shuffled or order.chronological:  # the split takes the same examples without the setting
+        return False
+    try:
+        train = split.source.load().train
+    except OSError, ValueError:  # missing data are reported where they are needed
+        return isinstance(split, HeldOut)
+    if isinstance(split, Validated) and not isinstance(train, Rows):
+        return False
+    is_sorted = in_blocks(train.y) and not order.holds_out_last
+    return isinstance(representatives(train.y, split.size, is_sorted, last=True), slice)
 
 
 @dataclass(frozen=True)

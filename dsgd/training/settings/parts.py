@@ -9,7 +9,6 @@ from pathlib import PurePath
 from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
-from dsgd.algorithms.traits import is_built_in
 from dsgd.data.download import Downloadable, has_own_download, takes_download, with_download
 from dsgd.errors import dotted
 from dsgd.gossip.compression import Compressor
@@ -82,8 +81,7 @@ def built(
 
     `special` reads some of the parameters; `also` are keys that are read elsewhere.
     """
-    if is_built_in(kind):  # a folder's config.yaml spells out every default
-        given = {name: value for name, value in given.items() if name not in REMOVED or value is not False}
+    given = _without_removed(kind, given, path)
     if "download" in given and kind in TASKS.values() and takes_download(kind):
         others = dict(given)
         download = plain(bool, others.pop("download"), dotted(path, "download"))
@@ -100,6 +98,16 @@ def built(
 
 # The types of a part's or a run's fields. Evaluating them takes half as long as creating a run.
 type_hints: Callable[..., Mapping[str, Any]] = lru_cache(maxsize=256)(get_type_hints)
+
+
+def _without_removed(kind: type[Any], given: Mapping[str, Any], path: str) -> dict[str, Any]:
+    """Drop the parameters that only stored configurations have. Raise ConfigError for one that is switched on."""
+    removed = [name for name in REMOVED if name in given and name not in _names(kind)]
+    for name in removed:
+        if given[name] is not False:
+            wanted = "no such setting, since dsgd reads files in one way: remove it, and correct a file that is refused"
+            refuse(dotted(path, name), f"got {shown(given[name])}; expected {wanted}")
+    return {name: value for name, value in given.items() if name not in removed}
 
 
 def knob_readers(

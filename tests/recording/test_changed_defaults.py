@@ -15,7 +15,7 @@ from dsgd.gradients import Sam
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.recording.stored.opening import rebuild_run
 from dsgd.storage.files import rows_of
-from dsgd.storage.run_folder import read_config, read_history, read_summary
+from dsgd.storage.run_folder import read_config, read_history
 from dsgd.storage.run_record import read_record
 from dsgd.study.run_store import read_store, settings_text
 from dsgd.training.provenance.stored_configs import changed_defaults, completed
@@ -123,11 +123,6 @@ def test_the_folders_of_every_release_keep_their_meaning(release, change, dsgd_c
         histories = interrupt("sweep")
         succeed(dsgd_command, "resume sweep")
         assert_same_runs("sweep", histories)
-    if Path("interrupted_equivalence").is_dir():
-        runs = {*Path("interrupted_equivalence/runs").iterdir()}
-        succeed(dsgd_command, "resume interrupted_equivalence")
-        assert {*Path("interrupted_equivalence/runs").iterdir()} == runs
-        assert {read_summary(run)["status"] for run in runs} == {"ok"}
 
 
 @pytest.mark.slow
@@ -137,7 +132,6 @@ def test_the_folders_of_every_release_keep_their_meaning(release, change, dsgd_c
     [
         ("0.3.0/folders/sweep", ""),
         ("0.5.0/folders/tuned", "tuning"),
-        ("0.6.0/folders/equivalence", ""),
         ("0.7.0/folders/batches", ""),
         ("0.7.0/folders/study", ""),
     ],

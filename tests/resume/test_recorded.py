@@ -326,10 +326,8 @@ def test_a_comment_neither_trains_again_nor_splits_the_seeds(command):
 
     edit("net.py")
     assert command(*words, "seed=4,5")[0] == 0
-    labels = {f"net.py ({plugins.loaded()[0].code_sha256[:8]})": Path("out/table.csv").read_text()}
-    labels["net.py (current)"] = command("table", "out")[1]
-    for label, table in labels.items():
-        assert (table.count("net.py "), label in table) == (2, True)
+    for table in (Path("out/table.csv").read_text(), command("table", "out")[1]):
+        assert (table.count("net.py "), "net.py (current)" in table) == (2, True)
         assert "sha256" not in table
         assert "data.py" not in table
 

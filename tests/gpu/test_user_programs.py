@@ -1,4 +1,4 @@
-"""README's examples and the programs of earlier releases run unchanged on a machine with a GPU."""
+"""README's examples and the programs of the latest release run unchanged on a machine with a GPU."""
 
 import re
 import runpy
@@ -11,19 +11,6 @@ from tests.released.test_programs import NUMBER, PROGRAMS
 pytestmark = pytest.mark.gpu
 
 NAMED = {f"{path.parts[-3]}-{path.stem}": path for path in PROGRAMS}
-QUICK = [
-    "0.1.0-own_8",
-    "0.1.0-readme_3",
-    "0.2.0-data_1",
-    "0.2.0-data_2",
-    "0.2.0-python_2",
-    "0.2.0-python_4",
-    "0.2.0-python_7",
-    "0.2.0-python_8",
-    "0.2.0-python_9",
-    "0.3.0-modules_2",
-]
-OTHERS = [pytest.param(name, marks=pytest.mark.thorough) for name in NAMED if name not in QUICK]
 
 
 def words_of(output):
@@ -48,7 +35,7 @@ def test_the_examples_of_the_readme(gpu, dsgd_command, capsys):
     assert gpu.launches
 
 
-@pytest.mark.parametrize("name", QUICK + OTHERS)
+@pytest.mark.parametrize("name", NAMED)
 def test_a_released_program(name, tmp_path, monkeypatch, capsys):
     program = NAMED[name]
     monkeypatch.chdir(tmp_path)

@@ -37,7 +37,7 @@ def selection_of(rows: Sequence[Row], summary: Row, config: Row) -> Selection:
         return replace(found, step=best["step"], column=str(best.get("column")), kept=True)
 
     rule = config.get("early_stopping")
-    with suppress(KnobError):  # a subclass of Run may use the name for something else
+    with suppress(KnobError):  # a stored configuration may hold something else under this name
         if isinstance(rule, Mapping) and (criterion := criterion_of(rule.get("monitor"))):
             column, better = criterion
             scores = {row["step"]: better * row[column] for row in rows if number_in(row.get(column)) is not None}

@@ -16,7 +16,7 @@ for name in ("ours", "dsgd"):
 
 labels = {"run": "Method", "ours": "Slow (ours)", "dsgd": r"D-SGD \cite{lian}", "lr": r"$\eta$"}
 labels |= {"algorithm.momentum": r"$\beta$"}
-results.tabulate("train_loss", rows="run", labels=labels, math=True).save("table.tex")
+results.tabulate("train_loss", rows="run", labels=labels, math=True, show=["lr", "algorithm.momentum"]).save("table.tex")
 for line in Path("table.tex").read_text("utf-8").splitlines():
     if "&" in line and not line.startswith("%"):
         print(*(cell.strip() for cell in line.split("&")[:3]), sep=" | ")

@@ -161,18 +161,22 @@ def build(shape, classes):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:loss. on 3 examples")
 @pytest.mark.parametrize(("name", "wrong"), [("translator", True), ("tagger", True), ("named", False)])
-def test_folders_of_0_3_0_load_and_resume_with_a_warning_if_their_loss_was_wrong(name, wrong, tmp_path, capsys):
+def test_folders_of_0_3_0_warn_and_do_not_continue_if_their_loss_was_wrong(name, wrong, tmp_path, capsys):
     folder = shutil.copytree(Path(__file__).with_name("losses_0_3_0") / name, tmp_path / name)
     batch = default_collate(REVERSED if name == "translator" else TAGGED)
     old = dsgd.load(folder, stored_run(name, 2))
     assert (abs(old.history[-1]["test_loss_mean_model"] - own(old.model(), batch)) > 1e-3) == wrong
     assert ("another loss than its own" in "".join(capsys.readouterr())) == wrong
 
+    if wrong:
+        with pytest.raises(dsgd.ConfigError, match=r"another loss than its own.*pretraining=saved"):
+            dsgd.train(stored_run(name, 4), out=folder, resume=True)
+        return
     resumed = dsgd.train(stored_run(name, 4), out=folder, resume=True)
     assert [event["step"] > 0 for event in read_events(folder) if event["event"] == "resumed"] == [True]
-    assert ("another loss than its own" in "".join(capsys.readouterr())) == wrong
+    assert "another loss than its own" not in "".join(capsys.readouterr())
     with torch.no_grad():
         found = resumed.model()(**batch)
-    right = (found["logits"].argmax(dim=-1) if name == "translator" else found["logits"] > 0) == batch["labels"]
+    right = (found["logits"] > 0) == batch["labels"]
     assert resumed.history[-1]["test_loss_mean_model"] == pytest.approx(found["loss"].item(), rel=1e-5)
     assert resumed.history[-1]["test_accuracy_mean_model"] == pytest.approx(right.float().mean().item())

@@ -56,6 +56,7 @@ def wrong_folders(monkeypatch):
         ("0.4.0", "validated", None),
         ("0.5.0", "clients", "by position"),
         ("0.6.0", "clients", "by position"),
+        ("0.6.0", "lists", "index lists counted"),
     ],
 )
 def test_show_and_report_name_the_fault(dsgd_command, release, prefix, name, words):

@@ -15,7 +15,6 @@ from dsgd.storage.run_folder import read_history
 from tests.helpers.commands import SMALL
 
 RELEASED = Path(__file__).parents[1] / "released"
-NEED_CODE = ("batch_norm", "plugin")
 UNTIL = {"name": "until", "trace_xi": 1e-5}
 
 
@@ -34,7 +33,7 @@ def edit(file, old, new):
 def test_every_released_folder_gets_its_seconds_unless_it_needs_custom_code(release, monkeypatch):
     monkeypatch.chdir(RELEASED / release / "folders")  # 0.1.0 did not copy a graph's file
     for config in sorted(Path().rglob("config.yaml")):
-        if config.parent.name in NEED_CODE:
+        if config.parent.name == "batch_norm" or "gradient: {name: sign" in config.read_text():
             with pytest.raises(InputError, match=r"no record of its messages .* dsgd.load\(folder, run\)"):
                 dsgd.clock(config.parent, "wan")
             continue

@@ -34,8 +34,8 @@ def test_it_is_kept_with_what_it_prints_and_is_small():
     code = [line for cell in notebook.cells if cell.cell_type == "code" for line in cell.source.splitlines()]
     assert len([*filter(None, code)]) <= 30
     outputs = [one for cell in notebook.cells for one in cell.get("outputs", [])]
-    (note,) = (one for one in outputs if one.output_type != "execute_result")  # no warning or error
-    assert note.text.startswith("Trials: ")
+    assert {one.output_type for one in outputs} == {"execute_result"}  # no warning or error
+    assert any("\nTrials: " in text for text in printed(notebook))
     assert [cell.execution_count for cell in notebook.cells if cell.cell_type == "code"] == [
         *range(1, len(printed(notebook)) + 1)
     ]

@@ -66,7 +66,8 @@ def test_the_answer_the_report_and_the_runs_are_still_given(folder, dsgd_command
 
 
 @pytest.mark.usefixtures("undrawn")
-def test_runs_without_plain_sgd_need_no_gradient_variance(small):
+def test_runs_without_plain_sgd_need_no_gradient_variance(small, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     run = small(n=3, steps=2, optimizer="adamw")
     asked = {"seeds": 1, "points": 1, "examples": 8, "lr_factors": [], "baseline": False, "out": "stored"}
     first = dsgd.equivalence(run, **asked)

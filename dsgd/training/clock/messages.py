@@ -23,7 +23,7 @@ def new_ledger(run: RunSpec) -> Ledger:
 
 
 def ledger_after(run: RunSpec, world: World, messages: Messages) -> Ledger | None:
-    """Return the ledger after one more step; None for a run that began without one, in an earlier release."""
+    """Return the ledger after one more step; None for a run that began without one."""
     ledger = world.traffic or (None if world.step else new_ledger(run))
     return ledger and ledger.after(messages)
 

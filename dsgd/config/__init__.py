@@ -21,7 +21,7 @@ from dsgd.recording.checkpointing import ON_FULL_DISK, Keeping
 from dsgd.recording.job import BESIDE_RUN as BESIDE_RUN
 from dsgd.recording.job import Config, resolved
 from dsgd.recording.partial_result import load_call
-from dsgd.recording.stored.opening import stored_settings
+from dsgd.recording.stored.opening import stored_settings, with_last
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
@@ -164,7 +164,9 @@ def content_of(path: Path) -> dict[str, Any]:
     if not isinstance(content, dict):
         found = "an empty file" if content is None else f"{_kind(content)} at the top level"
         refuse(str(path), f"got {found}; expected a mapping with at least a task, such as `task: digits`")
-    return stored_settings(path.parent, content) if path.name == CONFIG and is_run(path.parent) else content
+    if path.name == CONFIG and is_run(path.parent):
+        return with_last(path.parent, stored_settings(path.parent, content))
+    return content
 
 
 def _kind(value: Any) -> str:

@@ -2,11 +2,13 @@
 
 import json
 import pickle
+import runpy
 import shutil
 import sys
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -15,6 +17,8 @@ import dsgd
 from dsgd.data import Digits
 from dsgd.errors import ConfigError
 from dsgd.recording.stored import migrations
+from dsgd.recording.stored.comparable import comparable_records
+from dsgd.storage.run_record import read_record
 from dsgd.storage.safe_yaml import read_file, to_text
 from dsgd.storage.weight_files import read_weight_file
 from tests.helpers.worlds import forget_corrections
@@ -179,3 +183,39 @@ def test_a_data_set_that_was_pickled_with_its_older_splits_loads():
     assert len(load().train) == 8
     load.reloaded = Digits(train_size=4).load()
     assert len(load().train) == 4
+
+
+@pytest.fixture
+def wrong_of_0_4(tmp_path, monkeypatch, dsgd_command):
+    monkeypatch.chdir(shutil.copytree(Path(__file__).parents[1] / "released/0.4.0/wrong", tmp_path / "wrong"))
+
+
+@pytest.mark.slow
+def test_no_mean_has_a_faulty_run_and_a_corrected_one(wrong_of_0_4, dsgd_command):
+    assert dsgd_command("run", "units/config.yaml", "seed=1", "--out", "again")[0] == 0
+    status, out, err = dsgd_command("table", "units", "again", "--y", "simulated_seconds")
+    assert (status, "±" in out, "may have been read" in " ".join(out.split())) == (0, False, True), out + err
+    for words in (["plot", "--out", "curves.svg"], ["compare", "--out", "page.html"]):
+        assert dsgd_command(words[0], "units", "again", *words[1:])[0] == 0
+
+
+@pytest.mark.slow
+def test_a_stored_configuration_repeats_its_split(wrong_of_0_4, dsgd_command):
+    name = "validated"
+    assert dsgd_command("run", f"{name}/config.yaml", "--out", "same")[0] == 0
+    assert dsgd_command("run", f"{name}/config.yaml", "task.last=false", "--out", "other")[0] == 0
+    then, same, other = (dsgd.load(folder).data_sha256 for folder in (name, "same", "other"))
+    assert then == same != other
+    records = comparable_records([read_record(Path(folder)) for folder in (name, "same", "other")])
+    assert [record.config["task"]["last"] for record in records] == [True, True, False]
+    (of_program,) = comparable_records([read_record(Path("held_out"))])
+    assert of_program.config["task"]["last"] is True
+
+
+@pytest.mark.slow
+def test_a_fault_in_the_stored_settings_is_named_whatever_run_is_given(wrong_of_0_4, dsgd_command, monkeypatch):
+    monkeypatch.setitem(sys.modules, "net", SimpleNamespace(**runpy.run_path("net.py")))
+    run = runpy.run_path("runs.py")["runs"]()["header"]
+    assert "as an edge" in dsgd.load("header", run).fault
+    status, _, err = dsgd_command("resume", "interrupted_header")
+    assert (status, "as an edge" in err, "pretraining=saved" in err) == (2, True, True), err

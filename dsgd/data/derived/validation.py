@@ -93,7 +93,7 @@ class ValidatedOn:
         return replace(validated_on(widened(whole, other), other), sha256=digest)
 
 
-def with_validation(data: DataSource, validation: int | DataSource) -> DataSource:
+def with_validation(data: DataSource, validation: int | DataSource, *, last: bool = False) -> DataSource:
     """Add a validation set to a dataset, for `keep_best` and early stopping.
 
     If you have three PyTorch datasets, pass `task=(train, validation, test)` instead.
@@ -102,6 +102,7 @@ def with_validation(data: DataSource, validation: int | DataSource) -> DataSourc
         data: The dataset as an object, such as the result of `from_torch`; not a name or a tuple.
         validation: The number of training examples to hold out. Or a dataset whose test examples become the validation
             set, such as `from_torch(train, validation)`.
+        last: Hold out the last training examples, as for a time series.
 
     Returns:
         A dataset for the setting `task`. It keeps the test set, and evaluations get `validation_` columns.
@@ -114,7 +115,9 @@ def with_validation(data: DataSource, validation: int | DataSource) -> DataSourc
     >>> run = dsgd.Run(task=data, keep_best="validation_loss_mean_model")
     """
     if isinstance(validation, Integral) and not isinstance(validation, bool):
-        return Validated(data, int(validation))
+        return Validated(data, int(validation), last=last)
+    if last:
+        raise bad_value("last", last, "false, since the validation examples are given")
     if isinstance(validation, int) or not hasattr(validation, "load"):
         given = validation if isinstance(validation, int | float | str) else type(validation).__name__
         raise bad_value("validation", given, "a number of examples, or data such as from_torch(train, validation)")

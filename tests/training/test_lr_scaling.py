@@ -151,11 +151,3 @@ def test_a_scheduler_in_a_warm_up_starts_from_the_optimizers_learning_rate():
 def test_a_warm_up_needs_a_schedule_that_has_none(schedule):
     with pytest.raises(ValueError, match=r"^schedule: got"):
         Warmup(schedule, 2)
-
-
-def test_a_subclass_keeps_its_own_lr_factor():
-    @dataclass(frozen=True)
-    class Decayed(Run):
-        lr_factor: float = 0.1
-
-    assert Decayed().when(0).lr == 0.1

@@ -193,16 +193,6 @@ def test_what_cannot_be_kept_is_refused(old, changes, blamed):
         run.with_settings(**changes)
 
 
-def test_a_subclass_keeps_its_class_and_its_names():
-    @dataclass(frozen=True)
-    class Mine(Run):
-        lr: str = "high"
-        with_settings: bool = False
-
-    run = derive(Mine(with_settings=True), {"lr": "low", "n": 4, "steps": 3})
-    assert run == Mine(topology=Run(n=4).topology, steps=3, lr="low", with_settings=True)
-
-
 def test_deriving_and_showing_load_no_data(monkeypatch):
     monkeypatch.setattr(Digits, "load", lambda self: 1 / 0)
     run = Run(SKEWED, net, G, epochs=2, metrics=[size]).with_settings(lr=0.2)

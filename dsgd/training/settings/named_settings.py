@@ -13,7 +13,7 @@ SHORT_FORMS = {"n": "topology.n", "lr": "learning_rate.lr"}
 
 
 def named_in(run: object) -> tuple[str, ...]:
-    """Return the `named_paths` of a run. A subclass with its own constructor does not tell, so it names all."""
+    """Return the `named_paths` of a run. One from a pickle that lacks them names all."""
     return tuple(vars(run).get(NAMED, ["*"]))
 
 

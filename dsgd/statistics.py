@@ -269,14 +269,6 @@ def shown(interval: Interval, digits: int = 2) -> str:
     return f"{interval.estimate:{form}}{limits}"
 
 
-def nested_interval(groups: Sequence[Sequence[float]], level: float = 0.95) -> Interval:
-    """Return the mean over runs of each run's mean; one group has the values (snapshots) of one run.
-
-    Values within a run depend on each other, so only the runs count as independent: `n` is the number of groups.
-    """
-    return mean_interval([math.fsum(finite(group)) / len(group) for group in groups], level)
-
-
 def log_slope(x: Sequence[float], y: Sequence[float]) -> float:
     """Return the least-squares slope of log y on log x, the power in y ~ x^slope. Raise ValueError unless all are > 0.
 

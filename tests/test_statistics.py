@@ -17,7 +17,6 @@ from dsgd.statistics import (
     judge,
     log_slope,
     mean_interval,
-    nested_interval,
     outside_p,
     rank_correlation,
     shown,
@@ -78,11 +77,6 @@ def test_intervals_cover_the_mean_of_normal_values_as_often_as_measured(n, trial
     intervals = [mean_interval(sample) for sample in samples]
     covered = np.mean([interval.lo <= 0 <= interval.hi for interval in intervals])
     assert covered == pytest.approx(coverage, abs=3 * math.sqrt(coverage * (1 - coverage) / trials))
-
-
-def test_snapshots_of_a_run_do_not_count_as_runs():
-    runs = [[1.0, 1.0, 1.0, 1.0], [2.0, 2.0], [3.0]]
-    assert nested_interval(runs) == mean_interval([1.0, 2.0, 3.0])
 
 
 def test_the_slope_of_a_power_law_is_its_power():

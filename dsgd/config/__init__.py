@@ -42,7 +42,7 @@ from dsgd.training.task import TASKS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Config", "ConfigError", "backend_of", "changes", "content_of", "load", "load_config", "parse", "read"]
+__all__ = ["Config", "ConfigError", "changes", "content_of", "load", "load_config", "parse", "read"]
 __all__ += ["resolved"]
 
 
@@ -127,14 +127,6 @@ def changes(settings: Any, overrides: Sequence[str]) -> dict[str, Any]:
     if problems or more:
         raise ConfigError(*problems, *more)
     return values
-
-
-def backend_of(overrides: Sequence[str]) -> Backend:
-    """Create the backend from overrides such as `backend=ray` and `backend.actors=4`.
-
-    Raise ConfigError for wrong ones.
-    """
-    return backend_and_keeping({}, overrides)[0]
 
 
 def backend_and_keeping(content: Mapping[str, Any], overrides: Sequence[str]) -> tuple[Backend, Keeping]:

@@ -4,7 +4,7 @@ from dsgd.gossip.communicator import Communicator
 from dsgd.gossip.distributed.communicator import Distributed, Transport
 from dsgd.gossip.distributed.messages import MessageError, PeerLost
 from dsgd.gossip.local import KEPT, Local
-from dsgd.gossip.quarantine import Quarantine, finite_rows
+from dsgd.gossip.quarantine import Quarantine
 from dsgd.gossip.strategies import (
     GOSSIPS,
     ONCE,
@@ -18,7 +18,6 @@ from dsgd.gossip.strategies import (
     Plan,
     Repeated,
     Until,
-    gossiped,
 )
 
 __all__ = [
@@ -42,6 +41,4 @@ __all__ = [
     "Repeated",
     "Transport",
     "Until",
-    "finite_rows",
-    "gossiped",
 ]

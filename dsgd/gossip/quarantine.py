@@ -76,8 +76,3 @@ class Quarantine:
 def _places(flags: Tensor) -> list[int]:
     places: list[int] = flags.nonzero().flatten().tolist()
     return places
-
-
-def finite_rows(p: Params) -> Params:
-    """Return the rows that are finite."""
-    return p.like(p.matrix[p.matrix.isfinite().all(dim=1)])

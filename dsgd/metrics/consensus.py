@@ -55,11 +55,6 @@ class Consensus:
         return {"consensus_distance": trace**0.5, "trace_xi": trace, "replica_distances": every, **distances}
 
 
-def trace_xi(matrix: Tensor) -> float:
-    """Return (1/n) sum |w_j - mean|^2 in float64."""
-    return float(squared_distances(matrix).mean())
-
-
 def squared_distances(matrix: Tensor, mean: Tensor | None = None) -> Tensor:
     """Return |w_j - mean|^2 of every row j, float64 of shape (n,), without a second copy of the matrix.
 

@@ -54,7 +54,7 @@ def write_leaves(
         write_replicas(path, partial(write_whole, leaves), size, attackers, with_record)
 
 
-def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str] | None = None) -> None:
+def save_tensors(tensors: dict[str, Tensor], path: Path) -> None:
     """Write a safetensors file. Raise OSError for disk errors, which the library reports as text only."""
     from safetensors import SafetensorError
     from safetensors.torch import save_file
@@ -62,7 +62,7 @@ def save_tensors(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str
     path.touch()
     mode = path.stat().st_mode  # by the user's umask; the library creates files that only the owner can read
     try:
-        save_file(tensors, path, metadata)
+        save_file(tensors, path)
         path.chmod(mode)
     except SafetensorError as error:
         if system := re.search(r"\(os error (\d+)\)", str(error)):

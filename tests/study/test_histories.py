@@ -93,18 +93,15 @@ def test_a_power_needs_every_value(y):
     assert histories.powers([1.0, 2.0, 4.0], [y, [1.0, 1.0, 1.0]]).unavailable == 1
 
 
-def test_a_ladder_is_one_list_a_seed():
-    runs = {f"up {lr} {seed}": [{"x": 0.0}, {"x": lr * seed}] for lr in (0.1, 0.2) for seed in (1, 2)}
-    assert histories.ladders(runs, "up", (0.1, 0.2), "x") == [[0.1, 0.2], [0.2, 0.4]]
+def test_a_band_knows_gaps():
     drawn = histories.band("up", (0.1, 0.2), [[0.1, None], [0.2, None], [0.6, None]])
     assert (drawn.y, drawn.lo, drawn.hi) == ([0.2, None], [0.1, None], [0.6, None])
 
 
-def test_ends_are_grouped_and_their_medians_know_gaps():
-    groups = histories.ends_by(histories.select(found(), "ring"), "lr")
-    assert list(groups) == [0.1, 0.3]
-    assert [histories.medians(ends, "x") for ends in groups.values()] == [[5.0], [None]]
-    assert histories.reach(histories.available(groups[0.1], "x")) == "3 to 7"
+def test_medians_and_ranges_know_gaps():
+    runs = [[{"x": 3.0, "y": None}], [{"x": 7.0, "y": None}]]
+    assert histories.medians(runs, "x", "y") == [5.0, None]
+    assert histories.reach(histories.available(runs, "x")) == "3 to 7"
     assert histories.reach([]) == "not available"
 
 

@@ -198,14 +198,14 @@ def test_a_run_by_steps_gets_the_epochs_of_its_data(tmp_path, kind):
     run = dsgd.Run(**own if kind == "own data" else skewed, n=2, topology="complete", steps=2)
     swept = dsgd.sweep([run], tmp_path)
     for found in (swept, dsgd.load_runs(tmp_path)):
-        (rows,) = found.with_epochs().values()
+        (rows,) = found._with_units("epoch").values()
         assert rows[-1]["epoch"] == (2 * 2 * 4 / 20 if kind == "own data" else run.epoch.after(2))
     assert kind == "own data" or run.epoch.after(2) < 2 * 2 * 719 / 1437
 
 
 def test_a_folder_of_an_earlier_release_gets_epochs_unless_its_data_have_changed(tmp_path):
     folder = shutil.copytree(RELEASED / "finished", tmp_path / "run")
-    (rows,) = dsgd.load_runs(folder).with_epochs().values()
+    (rows,) = dsgd.load_runs(folder)._with_units("epoch").values()
     assert rows[-1]["epoch"] == pytest.approx(30 * 4 * 4 / 1437)
     summary = folder / "summary.json"
     summary.write_text(summary.read_text().replace('"data_sha256": "6', '"data_sha256": "7'))

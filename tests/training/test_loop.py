@@ -134,10 +134,10 @@ def test_the_consensus_distance_needs_no_second_ensemble():
 
     matrix = torch.randn(5, 1000)
     whole = float((matrix.double() - matrix.double().mean(dim=0)).square().sum() / 5)
-    assert consensus.trace_xi(matrix) == pytest.approx(whole, rel=1e-12)
+    assert float(consensus.squared_distances(matrix).mean()) == pytest.approx(whole, rel=1e-12)
     consensus.NUMBERS_AT_ONCE, before = 35, consensus.NUMBERS_AT_ONCE
     try:
-        assert consensus.trace_xi(matrix) == pytest.approx(whole, rel=1e-12)
+        assert float(consensus.squared_distances(matrix).mean()) == pytest.approx(whole, rel=1e-12)
     finally:
         consensus.NUMBERS_AT_ONCE = before
 

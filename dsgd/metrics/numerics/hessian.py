@@ -236,10 +236,6 @@ class Hessian:
         """Return v^T H v for each row v of `directions` (k, d), shape (k,)."""
         return (directions * self.products(directions)).sum(dim=1)
 
-    def trace_h_xi(self, deviations: Tensor) -> float:
-        """Return tr(H Xi), Xi the covariance of replicas at these deviations (n, d) from their mean."""
-        return float(self.forms(deviations).mean())
-
 
 def _gradient_along(outputs: Tensor, vector: Tensor, at: Tensor, **graph: Any) -> Tensor:
     """Return the vector-Jacobian product. Given `grad_outputs`, torch would take a second to import sympy."""

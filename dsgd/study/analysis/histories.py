@@ -113,12 +113,6 @@ def ends(histories: Histories, start: str, name: str) -> list[float | None]:
     return [histories[f"{start} {seed}"][-1][name] for seed in seeds(histories, start)]
 
 
-def ladders(histories: Histories, start: str, steps: Iterable[object], name: str) -> list[list[float | None]]:
-    """Return the last values of a metric in the runs `START STEP SEED`: one list a seed, with a value for each step."""
-    rungs = [f"{start} {step}" for step in steps]
-    return [[histories[f"{rung} {seed}"][-1][name] for rung in rungs] for seed in seeds(histories, start)]
-
-
 def mean(values: Iterable[float | None]) -> float | None:
     """Return the mean of the available values; None if there are none."""
     return mean_over_seeds(values, None).interval.estimate
@@ -164,12 +158,6 @@ def power(x: Sequence[float], y: Measurements) -> float | None:
 def powers(x: Sequence[float], seeds: Iterable[Measurements]) -> Sample:
     """Return one log-log slope on x a seed."""
     return sample([power(x, y)] for y in seeds)
-
-
-def ends_by(runs: Iterable[History], name: str) -> dict[float, list[History]]:
-    """Group the last rows of the runs by their value of `name`, in ascending order."""
-    ends = [rows[-1:] for rows in runs]
-    return {value: [rows for rows in ends if rows[0][name] == value] for value in sorted({e[0][name] for e in ends})}
 
 
 def first_crossing(course: Sequence[tuple[float, float]], level: float) -> float | None:

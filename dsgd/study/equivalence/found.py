@@ -25,7 +25,7 @@ from dsgd.study.analysis.results import Results
 from dsgd.study.equivalence.answer import BATCH_QUESTION, QUESTION, sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
 from dsgd.study.equivalence.clauses import INTERVAL
-from dsgd.study.equivalence.comparison_figure import comparison_of, draw_comparison
+from dsgd.study.equivalence.comparison_figure import draw_comparison
 from dsgd.study.equivalence.curves import panels_of, save_curves
 from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure, figure_of
 from dsgd.study.equivalence.findings import MISSING, Arm
@@ -241,11 +241,6 @@ class Found:
         """Write the curves of test accuracy and loss as a .pdf, .svg or .png file, sized for a paper."""
         check_ending(file := Path(path), ENDINGS)
         save_curves([*self.arms.values()], file, self._has_sampled_curves)
-
-    def save_comparison(self, path: str | Path) -> None:
-        """Write the figure of test accuracy over sharpness as a .pdf, .svg or .png file."""
-        check_ending(file := Path(path), ENDINGS)
-        comparison_of([*self.arms.values()], file)
 
     @property
     def _figures(self) -> dict[str, Figure]:

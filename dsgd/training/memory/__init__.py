@@ -4,18 +4,15 @@
 on a few examples. `footprint` scales both to the run's size. `room` compares the result with a device.
 """
 
-from dsgd.training.memory.footprint import Footprint, footprint_of, needed
-from dsgd.training.memory.room import Room, check_room, fits_gpu, given_memory
-from dsgd.training.validation.weightless import layout_of, weightless
+from dsgd.training.memory.footprint import footprint_of, needed
+from dsgd.training.memory.room import Room, fits_gpu, given_memory
+from dsgd.training.validation.weightless import layout_of
 
 __all__ = [
-    "Footprint",
     "Room",
-    "check_room",
     "fits_gpu",
     "footprint_of",
     "given_memory",
     "layout_of",
     "needed",
-    "weightless",
 ]

@@ -152,13 +152,6 @@ class Room:
             warnings.warn(sentence, stacklevel=2)
 
 
-def check_room(
-    run: Run, there: int | None, device: torch.device, replicas: int = 0, layout: Layout | None = None
-) -> None:
-    """Raise ConfigError if so many replicas cannot fit into the bytes that are `there`; warn if they may not."""
-    Room(device, there, given_memory()).check(run, replicas, layout)
-
-
 def fits_gpu(run: Run, workers: int, size: float) -> bool:
     """False if the estimate for one of so many workers exceeds a GPU of `size` bytes. It needs no GPU."""
     import torch

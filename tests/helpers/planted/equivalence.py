@@ -2,7 +2,8 @@
 
 from random import Random
 
-from dsgd.metrics.numerics.equivalence.gradient_comparison import SHOT_NOISE_OCTAVES, fitted_slope
+from dsgd.metrics.numerics.equivalence.gradient_comparison import fitted_slope
+from dsgd.metrics.numerics.equivalence.scaled_replicas import SHOT_NOISE_OCTAVES
 from dsgd.study.runner import find_study
 from tests.helpers.planted.change import put
 

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.perturbations import Cubature, antithetic, degree3, degree5
 from dsgd.ensemble.rng import generator, normal
-from dsgd.metrics.numerics.equivalence.scaled_replicas import SHOT_NOISE_OCTAVES as SHOT_NOISE_OCTAVES
 from dsgd.metrics.numerics.equivalence.scaled_replicas import Probe as Probe
 from dsgd.statistics import log_slope
 

@@ -29,13 +29,12 @@ class Probe:
         rows: The replicas' parameters (n, d), of any floating type.
         loss: Maps the parameters (d,) of one replica to a scalar.
         kernels: Gradients (k, d) at points (k, d), if there is a faster way than differentiating `loss`.
-        local_grads: The gradients (n, d) of the replicas' own losses if these differ; `loss` is then their mean.
         block: The number of points that are differentiated at once.
         pairs: The number of antithetic draws for a loss that is not smooth.
         seed: The seed of the draws.
         sampled: The scales for a loss that is not smooth, the first of them 1.
         parts: Functions whose sum is `loss`, if a product with the Hessian should take one at a time.
-        some_local_grads: Takes the place of `local_grads`, for a few replicas at a time.
+        some_local_grads: The gradients of a few replicas' own losses if these differ; `loss` is then their mean.
         tick: Is told of every gradient.
         peers: The workers that divide the points among them. `rows` are then those of this worker.
     """
@@ -43,7 +42,6 @@ class Probe:
     rows: Tensor
     loss: Loss
     kernels: Grads | None = None
-    local_grads: Grads | None = None
     block: int = 32
     pairs: int = 256
     seed: int = 0
@@ -105,14 +103,12 @@ class Probe:
 
     @collective_property
     def g(self) -> Tensor:
-        if self.local_grads or self.some_local_grads:
+        if self.some_local_grads:
             return self.g_d(0.0)
         return self.peers.agreed(self.grads(self.centre[None])[0])
 
     def g_d(self, s: float) -> Tensor:
         """Return D-SGD's mean gradient at scale s, shape (d,)."""
-        if self.local_grads:
-            return self.local_grads(self.centre + s * self.deviations).mean(dim=0)
         total = self.centre.new_zeros(self.centre.shape)
         for replicas, deviations in self._deviations():
             points = deviations.mul_(s).add_(self.centre)

@@ -64,11 +64,6 @@ class Probe:
         return float(self.spread.gram.trace()) / self.spread.n
 
     @property
-    def deviations(self) -> Tensor:
-        """Return all deviations from the mean as a new matrix (n, d)."""
-        return self.rows - self.centre
-
-    @property
     def axes(self) -> Tensor:
         """Return the square root of Xi as a new matrix (rank, d)."""
         return self.spread.offsets(self.root)

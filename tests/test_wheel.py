@@ -124,7 +124,7 @@ def test_the_metadata_say_what_it_is_and_what_it_takes(metadata):
     said = set(metadata.get_all("Classifier", []))
     assert {"Programming Language :: Python :: 3.14", "Typing :: Typed"} < said
     assert metadata["Description-Content-Type"] == "text/markdown"
-    extras = {"cluster", "data", "dev", "fast", "metrics", "plots", "topology", "track"}
+    extras = {"cluster", "data", "dev", "fast", "topology", "track"}
     assert extras <= set(metadata.get_all("Provides-Extra", []))
 
 

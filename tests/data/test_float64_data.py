@@ -138,13 +138,13 @@ def test_data_that_fit_only_in_float32_are_rounded(monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_float64_folder_of_0_3_0_opens_and_resumes(tmp_path, capsys):
+def test_a_float64_folder_of_0_3_0_opens_and_does_not_continue(tmp_path):
     """That release trained the first 2 steps of this run, on rounded data, with a checkpoint at step 1."""
     folder = shutil.copytree(Path(__file__).with_name("float64_run_0_3_0"), tmp_path / "run")
     model = {"name": "mlp", "widths": [2]}
     run = dsgd.Run(task=from_torch(PAIRS, PAIRS), model=model, n=2, batch_size=4, steps=4, dtype="float64")
-    assert dsgd.load(folder).history[-1]["step"] == 2
-    resumed = dsgd.train(run, out=folder, resume=True)
-    assert [event["step"] for event in read_events(folder) if event["event"] == "resumed"] == [1]
-    assert "rounded the data to float32" in "".join(capsys.readouterr())
-    torch.testing.assert_close(resumed.params, dsgd.train(run).params, rtol=0, atol=1e-6)
+    with pytest.warns(UserWarning, match="rounded the data to float32"):
+        assert dsgd.load(folder, task=run.task).history[-1]["step"] == 2
+    with pytest.raises(dsgd.ConfigError, match=r"rounded the data to float32.*pretraining=saved"):
+        dsgd.train(run, out=folder, resume=True)
+    assert "resumed" not in [event["event"] for event in read_events(folder)]

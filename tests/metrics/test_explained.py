@@ -229,7 +229,7 @@ def test_many_replicas_are_sampled_at_a_bounded_cost(small, snapshot_of):
 def test_a_large_model_passes_one_point_and_few_examples_at_a_time(small, snapshot_of, monkeypatch):
     snapshot = snapshot_of(small(n=3, graph="path", steps=3))
     cheap, orders = measured(snapshot), Equivalence(64).instrument(snapshot)
-    for name in ("training_loss.NUMBERS", "equivalence.NUMBERS", "spread.NUMBERS"):
+    for name in ("numerics.training_loss.NUMBERS", "equivalence.NUMBERS", "numerics.spread.NUMBERS"):
         monkeypatch.setattr(f"dsgd.metrics.{name}_AT_ONCE", 600)
     monkeypatch.setattr("dsgd.metrics.numerics.probe_loss.EXAMPLES_AT_ONCE", 24)
     kernels, passes = type(snapshot.network.kernels), set()

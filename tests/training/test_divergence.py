@@ -94,9 +94,9 @@ class Counting(LocalBackend):
         self.trained.append(run)
         return super().train(run, *more)
 
-    def train_pack(self, runs, observers):
+    def train_pack(self, runs, *more):
         self.trained.extend(runs)
-        return super().train_pack(runs, observers)
+        return super().train_pack(runs, *more)
 
 
 @pytest.fixture

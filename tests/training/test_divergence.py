@@ -136,7 +136,10 @@ def test_runs_that_diverged_are_not_trained_again(a_study, counting, tmp_path):
 
 @pytest.mark.slow
 def test_a_study_that_does_not_accept_it_ends_and_may_say_later_that_it_does(a_study, counting, tmp_path):
-    with pytest.raises(StudyError, match=rf"^2 of 4 runs failed, first 'wild 0': Diverged: {SENTENCE}$"):
+    # The runs of a study are not repeated to find the cause.
+    untraced = r"2 of 4 replicas are not finite after 2 steps, the first is replica 1"
+    untraced += "; the .* loss grew .*; lower learning_rate.lr"
+    with pytest.raises(StudyError, match=rf"^2 of 4 runs failed, first 'wild 0': Diverged: {untraced}$"):
         conduct(a_study(), out=tmp_path / "out", backend=counting)
     assert not (tmp_path / "out" / "summary.json").exists()
     summary = conduct(a_study(accepts_divergence=True), out=tmp_path / "out", backend=counting)

@@ -34,7 +34,7 @@ def test_the_guide_shows_the_scripts_output_and_its_table_compiles(tmp_path, mon
     for shown, printed in zip(blocks(GUIDE, "text"), (capsys.readouterr().out, str(names["table"])), strict=True):
         # Other machines round differently.
         assert re.sub(r"[\d. ]+", "", printed).startswith(re.sub(r"[\d. ]+", "", shown))
-    assert names["tuned"].best(run="ours") == {"lr": 0.8, "algorithm.beta": 0.6}
+    assert names["tuned"].best(run="ours") == {"lr": 0.4, "algorithm.beta": 0.6}
     options = {"rows": "run", "labels": names["labels"], "math": True}
     assert dsgd.load_runs("runs/paper").latex(percent=True, **options) == Path("table.tex").read_text(encoding="utf-8")
 

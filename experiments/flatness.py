@@ -25,7 +25,7 @@ from dsgd.data import DataSource, Digits, FashionMnist
 from dsgd.errors import bad_value
 from dsgd.gradients import WeightDiversity
 from dsgd.gradients.covariance import Isotropic
-from dsgd.metrics import Regulariser
+from dsgd.metrics import Accuracy, Consensus, Explained, Regulariser, StabilityEdge
 from dsgd.models import Cnn, Mlp, Model
 from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
@@ -36,6 +36,7 @@ from dsgd.study.claims import at_least, at_most, between, caveats, less_than
 from dsgd.study.equivalence.findings import interval
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training import Cosine, Run, Sgd, Task
+from dsgd.training.settings.twins import twin_name
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -53,6 +54,7 @@ VARIANTS: dict[str, Mapping[str, Any]] = {
     MOMENTUM: {"optimizer": Sgd(0.9)},
 }
 # The models of a run, by how their columns begin
+LANCZOS_STEPS = 16
 DSGD, CENTRALIZED, ROTATED, OWN, NOISE = "", "centralized_", "rotated_", "own_spread_", "average_direction_sam_"
 LABELS = {DSGD: "D-SGD on a ring", ROTATED: "SAM twin with the ring's spread", OWN: "SAM twin with its own spread"}
 MARGIN = 0.15  # within which two flatnesses are the same: a quarter of the ring's in the pilot
@@ -153,8 +155,15 @@ def _planned(settings: Settings, variant: str, lr: float, batch: int) -> list[Ru
         **knobs,
     )
     plan = Plan(run, settings.seeds, (batch,), points=2, examples=settings.examples)
-    regulariser = Regulariser(settings.examples, plan.every)
-    return [replace(one, metrics=(*one.metrics, regulariser)) for one in plan.runs[batch]]
+    metrics = (
+        Consensus(every=plan.every),
+        Accuracy(every=0, replicas=False),
+        Explained(settings.examples, every=plan.every),
+        StabilityEdge(settings.examples, LANCZOS_STEPS, replicas=False, every=plan.every, twins=True),
+        Regulariser(settings.examples, plan.every),
+    )
+    twins = tuple(twin for twin in plan.first.twins if twin_name(twin) != "antithetic_rotation")
+    return [replace(one, metrics=metrics, twins=twins) for one in plan.runs[batch]]
 
 
 @dataclass(frozen=True)

@@ -38,6 +38,7 @@ import dsgd
 from dsgd import cli
 from dsgd.storage.manifest import manifest_of, sealing
 from tests.helpers import fixtures
+from tests.released.outcomes import MOVED
 
 # The states: finished and asked for more steps (longer) or for the same (finished); interrupted with a checkpoint
 # (stopped) or without one (unsaved).
@@ -129,19 +130,16 @@ own_graph               graph    1,2       silent* silent  silent  silent   sile
 own_graph               graph    3,4,5     silent* warns   silent  silent   silent  silent  -      refuses -      -
 own_graph               no_graph 1         silent  refuses silent  refuses  refuses refuses -      refuses -      -
 own_graph               no_graph 2,3,4,5   silent  refuses silent  silent   silent  silent  -      refuses -      -
-table                   none     2,3,4     warns   warns   warns   warns    warns   warns   -      warns   -      -
-table                   none     5         silent  silent  silent  silent   silent  silent  -      silent  -      -
-table                   csv      2         warns   warns   refuses warns    warns   warns   -      refuses -      -
-table                   csv      3,4       warns   refuses refuses warns    warns   warns   -      refuses -      -
-table                   csv      5         silent  refuses refuses warns    warns   warns   -      refuses -      -
+table                   none     2,3,4,5   silent  silent  silent  silent   silent  silent  -      silent  -      -
+table                   csv      2         silent  warns   refuses warns    warns   warns   -      refuses -      -
+table                   csv      3,4,5     silent  refuses refuses warns    warns   warns   -      refuses -      -
 plugin                  none     1         warns   -       warns   silent   silent  silent  -      -       -      -
 plugin                  none     2,3,4,5   silent  -       silent  silent   silent  silent  -      -       -      -
 plugin                  comment  1,2,3,4   warns   -       warns   silent   silent  silent  -      -       -      -
 plugin                  comment  5         silent  -       silent  silent   silent  silent  -      -       -      -
 plugin                  unused   1,2,3,4,5 warns   -       warns   silent   silent  silent  -      -       -      -
 plugin                  gradient 1,2,3,4,5 warns   -       warns   silent   silent  silent  -      -       -      -
-batch_norm              none     1         warns   -       warns   warns    warns   warns   -      -       -      -
-batch_norm              none     2         silent  -       silent  warns    warns   warns   -      -       -      -
+batch_norm              none     1,2       warns   -       warns   warns    warns   warns   -      -       -      -
 batch_norm              none     3,4,5     silent  -       silent* silent   silent  silent  -      -       -      -
 batch_norm              layer    1,2       warns   -       warns   warns    warns   warns   -      -       -      -
 batch_norm              layer    3,4,5     warns   -       refuses silent   silent  silent  -      -       -      -
@@ -553,7 +551,10 @@ def released_outcome(directory, release, folder, edit, column):
             shutil.copy(file, directory)
     stored = next(stored for stored in RELEASED_FOLDERS if stored.folder == folder)
     _, call = COLUMNS[column]
-    with working_in(directory):
+    # Editing the files' imports of moved modules would be an edit of its own.
+    with working_in(directory), pytest.MonkeyPatch.context() as patch:
+        for old, new in MOVED.items():
+            patch.setitem(sys.modules, old, importlib.import_module(new))
         EDITS[edit]()
         return observe(call, stored)
 

@@ -440,6 +440,11 @@ def warm_start(copy):
     return dsgd.train(**settings, n=2, steps=1, lr=1e-12, pretraining={"name": "saved", "path": str(copy.path)})
 
 
+def warm_start_on_same_data(copy):
+    run = copy.program.runs()[copy.name]
+    return dsgd.train(run.with_settings(pretraining={"name": "saved", "path": str(copy.path)}))
+
+
 def warm_started(copy, attempt):
     """The new run starts from the mean of the last stored replicas, with their buffers."""
     model = attempt.succeeded().model()

@@ -131,6 +131,7 @@ TABLE = [
     Row("0.4", "held_out validated", o.load_with_run, o.whole, "wrong"),
     Row("0.4", "interrupted_held_out interrupted_validated", o.resume_own_run, o.continued, "wrong"),
     Row("0.4", "interrupted_validated", "resume {}", o.continued, "wrong"),
+    Row("0.4", "held_out interrupted_held_out", o.warm_start_on_same_data, o.refused("task.last=true"), "wrong"),
     # A wrongly trained run opens with a warning and gives a warm start. It neither continues nor is measured.
     *wrong_run("0.4", "loss", LOSS),
     *wrong_run("0.4", "units", NETWORK),

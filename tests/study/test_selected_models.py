@@ -181,3 +181,20 @@ def test_a_private_run_warns_of_saved_weights_from_its_data(tmp_path):
     with warnings.catch_warnings():
         warnings.filterwarnings("error", "pretraining")
         dsgd.train(dsgd.Run(**PRIVATE, pretraining=saved))
+
+
+def test_a_private_run_warns_of_an_interrupted_run_on_its_data(tmp_path):
+    class Interrupt:
+        def stepped(self, step):
+            if step == 3:
+                raise KeyboardInterrupt
+
+    graph = tmp_path / "pair.edgelist"  # the digest of all that a run reads then differs from that of its data
+    graph.write_text("0 1\n")
+    run = dsgd.Run(task="digits", model="linear", topology={"graph": str(graph)}, steps=5, snapshot_every=1)
+    with pytest.raises(KeyboardInterrupt):
+        dsgd.train(run, out=tmp_path / "a", checkpoint_every=2, observers=[Interrupt()])
+    saved = {"name": "saved", "path": str(tmp_path / "a")}
+    for start in (saved, saved | {"step": 1}):
+        with pytest.warns(UserWarning, match="trained on the same data"):
+            dsgd.train(dsgd.Run(**PRIVATE, pretraining=start))

@@ -85,7 +85,7 @@ def test_a_users_method_is_a_twin_by_the_name_of_its_class(small):
         ({"twins": ["rotated"], "gradient": "rotated"}, "gradient: "),
         ({"twins": ["csam"], "augment": ["mixup"]}, r"twins\[0\]: "),
         ({"twins": [{"name": "m_sam", "m": 3}], "model": RICH["model"]}, "batch_size: .* the twin m_sam"),
-        ({"twins": [WeightDiversity(Stationary())], "fair_twins": True, "batch_size": 1}, "batch_size: .* the twin"),
+        ({"twins": [WeightDiversity(Stationary())], "batch_size": 1}, "batch_size: .* the twin .* fair_twins=false"),
     ],
 )
 def test_a_twin_that_cannot_work_is_refused(small, settings, message):

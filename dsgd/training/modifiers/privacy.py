@@ -155,8 +155,7 @@ def _first_inputs(data: DataSource) -> bytes:
 
 
 def _warn_of_saved_weights(run: RunSpec, saved: Saved) -> None:
-    digest = saved.data_sha256()
-    if digest and any(data.load().sha256 == digest for data in _with_sources(run.task.data)):
+    if any(saved.was_trained_on(data.load()) for data in _with_sources(run.task.data)):
         warnings.warn(
             f"pretraining: got {saved.path}, which was trained on the same data, but epsilon does not cover that "
             "training; expected weights from public data",

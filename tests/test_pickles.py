@@ -6,6 +6,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from torch import nn
 
 import dsgd
 from dsgd._pickles import MOVED
@@ -49,3 +50,22 @@ def test_a_key_with_the_settings_alone_is_whole():
     vars(stored)["settings"] = (("n", 4), ("seed", 0))
     key = pickle.loads(pickle.dumps(stored))
     assert (key.without(["seed"]), key.shown) == (Key(n=4), key.settings)
+
+
+def test_the_result_of_0_4_from_an_older_folder_is_found():
+    assert pickle.loads(b"cdsgd._compat.known_faults\nEarlierResult\n.") is dsgd.Result
+
+
+def probabilities():
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 10), nn.Softmax(dim=1))
+
+
+@pytest.mark.slow
+def test_a_result_of_0_4_that_took_probabilities_for_logits_is_not_measured():
+    result = dsgd.train(task="digits", model=probabilities, n=2, steps=1)
+    del vars(result)["fault"]
+    assert result.measure("accuracy")  # as from 0.5 on
+    vars(result.run)["_lacking_marks"] = ("_has_sampling_rule",)
+    assert isinstance(result.model(), nn.Sequential)
+    with pytest.raises(dsgd.UserError, match="probabilities for logits"):
+        result.measure("accuracy")

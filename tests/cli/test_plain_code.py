@@ -20,6 +20,7 @@ from dsgd.storage.run_folder import read_history
 from dsgd.study.run_store import read_store
 from dsgd.training import Task
 from dsgd.training.provenance import plugins
+from dsgd.training.settings.old_runs import _LegacyLoad
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 
@@ -310,3 +311,12 @@ def test_a_seed_that_is_added_after_the_data_changed_is_not_averaged_silently(ds
         words = ["--data", "drawn.py:load", "n=2", "steps=1", "batch_size=4", f"seed={seed}", "--sweep", "--out", "out"]
         assert dsgd_command("run", *words)[0] == 0
         assert ("contents of the data" in " ".join(read_store(Path("out")).warnings)) == (scale == "2")
+
+
+def test_a_pickled_task_keeps_the_examples_that_it_had_from_a_folder_of_0_4(command):
+    write(data=DATA)
+    plugins.load("data.py", (("data", "load"),))
+    stored, fresh = (dsgd.Run(task="data.py:load").task.data for _ in range(2))
+    then = vars(stored)["load"] = _LegacyLoad()
+    then.reloaded = dsgd.Run(task="digits").task.data.load()
+    assert pickle.loads(pickle.dumps(stored)).load().sha256 == then.reloaded.sha256 != fresh.load().sha256

@@ -17,13 +17,14 @@ from topologies.arguments import InputError
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Mapping, Sequence
+    from collections.abc import Hashable, Iterable, Mapping, Sequence
 
 WeightedEdge = tuple[int, int, Any]  # sender, receiver, and the weight as it was given; None if it is missing
 
 WEIGHT = "weight"  # the edge attribute, as in networkx
 LONGEST_NAME = 40
 PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
+NUMBERS = re.compile(r"[0-9]+(?:\.[0-9]+)*")  # 7, 0.25 and 10.0.0.1
 
 
 @dataclass(frozen=True, eq=False)
@@ -181,6 +182,26 @@ def in_order(names: Sequence[Hashable]) -> list[int]:
     with suppress(ValueError):
         keys = [int(text) for text in texts]
     return sorted(range(len(keys)), key=keys.__getitem__)
+
+
+def sorted_names(names: Iterable[str]) -> list[str]:
+    """Sort names as text, but the numbers in them by value.
+
+    >>> sorted_names(["client_10", "client_2", "Oslo"])
+    ['Oslo', 'client_2', 'client_10']
+    """
+    texts = list(names)
+    with suppress(ValueError):
+        return sorted(texts, key=int)
+    width = max(map(len, re.findall("[0-9]+", " ".join(texts))), default=0)
+
+    def padded(number: re.Match[str]) -> str:
+        parts = number[0].split(".")
+        if len(parts) == 2:  # decimals are in order as text
+            return f"{parts[0].zfill(width)}.{parts[1]}"
+        return ".".join(part.zfill(width) for part in parts)
+
+    return sorted(texts, key=lambda text: (NUMBERS.sub(padded, text), text))
 
 
 def shown(name: object) -> str:

@@ -9,6 +9,7 @@ from typing import Any, Literal
 import numpy as np
 
 from dsgd.data.columns import Array
+from dsgd.data.conversion.spellings import LetterCase
 
 
 @dataclass(frozen=True)
@@ -72,6 +73,7 @@ class TableLayout:
     header: bool = True
     separator: str = "auto"
     decimal: str = "auto"
+    letter_case: LetterCase = "keep"  # as in the stored encodings that lack it
 
 
 @dataclass(frozen=True)

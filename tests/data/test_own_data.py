@@ -191,17 +191,6 @@ def test_test_labels_that_no_training_example_has_are_named():
         from_torch([([0.0], label) for label in range(3)], [([0.0], 1)])
 
 
-@pytest.mark.parametrize("other", ["setosa ", "Setosa", "setosa.", "\uff53etosa", "setosa\0", "set\u00f6sa", "setosb"])
-def test_classes_of_train_that_are_hardly_told_apart_are_named(other):
-    table = {"x": [1, 2, 3], "y": ["setosa", other, "virginica"]}
-    with warnings.catch_warnings(record=True) as said:
-        warnings.simplefilter("always")
-        assert from_hugging_face({"train": table, "test": table}, "x", "y").load().classes == 3
-    alike = [str(one.message).split("; ")[0].removesuffix(f"{other!r}") for one in said]
-    assert len(said) == (other not in ("set\u00f6sa", "setosb"))
-    assert all("'setosa'" in one and one.startswith("train: got classes whose names differ in") for one in alike)
-
-
 def test_letters_are_classes_of_their_own():
     table = {"x": [1, 2], "y": ["a", "A"]}
     with warnings.catch_warnings():

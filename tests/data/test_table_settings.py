@@ -60,9 +60,9 @@ def test_other_whole_numbers_are_no_ids():
 
 
 def test_warnings_point_at_the_line_of_the_caller():
-    with pytest.warns(UserWarning, match="id|capitals") as warned:
-        Table(write(id=[*map(str, range(24))], label=["yes", "Yes"])).load()
-    assert [one.filename for one in warned] == [__file__] * 2
+    with pytest.warns(UserWarning, match="usual learning rates") as warned:
+        Table(write(label=[f"{k}00.5" for k in range(24)])).load()
+    assert [one.filename for one in warned] == [__file__]
 
 
 @pytest.mark.parametrize("held_out", [False, True])

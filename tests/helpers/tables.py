@@ -9,6 +9,7 @@ import pytest
 from dsgd.config import load_config
 from dsgd.data import Table
 from dsgd.errors import ConfigError, UserError
+from dsgd.training.validation.fit import check
 
 V = [str(k * 7 % 11) for k in range(24)]
 AB = ["a", "b"] * 12
@@ -37,3 +38,13 @@ def advised(file, *given):
         load_config(None, words).task.data.load()
     pasted = shlex.split(str(ConfigError(f"task: {refused.value}")).partition("or the settings ")[2])
     return load_config(None, [*words, *pasted]).task.data
+
+
+def settled(file, *given):
+    """Return the table with the settings that its doubts name, which then has none."""
+    words = ["task=table", f"task.file={file}", "batch_size=1", "topology.n=2", *given]
+    with pytest.raises(UserError, match="or the settings") as refused:
+        check(load_config(None, words))
+    table = load_config(None, [*words, *shlex.split(str(refused.value).partition("or the settings ")[2])]).task.data
+    assert not table.load().description.doubts
+    return table

@@ -14,7 +14,6 @@ import numpy as np
 from dsgd.data.conversion.labels import Kind, NameOf, converted, kind_of
 from dsgd.data.conversion.scales import large_labels, unscaled_inputs
 from dsgd.data.conversion.token_labels import NOT_SHIFTED
-from dsgd.data.conversion.values import spelt_plainly
 from dsgd.data.described import Column, Description
 from dsgd.data.encoding import NO_ENCODING, Encoding
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
@@ -191,11 +190,7 @@ def _warn_of_gaps(found: Labels, classes: int, remedy: str) -> None:
 
 
 def _warn_of_labels(train: Labels, test: Labels, names: Mapping[str, int]) -> None:
-    """Warn of labels that may be two spellings of one class.
-
-    These are test labels without a training example, and names that are almost equal. Single letters in upper and lower
-    case count as two classes.
-    """
+    """Warn of test labels without a training example."""
     known, unseen = np.unique(train), np.setdiff1d(test, train)
     called = {number: name for name, number in names.items()}
     if len(unseen):
@@ -204,21 +199,6 @@ def _warn_of_labels(train: Labels, test: Labels, names: Mapping[str, int]) -> No
             f"test: got labels that no training example has, {new}; expected labels of train, {old}. No model can "
             "learn the others",
             stacklevel=4,
-        )
-    warn_of_spellings("train: got classes", [called.get(label, "") for label in known.tolist()])
-
-
-def warn_of_spellings(got: str, names: Sequence[str]) -> None:
-    """Warn of names that are almost equal; `got` begins the sentence."""
-    alike: dict[str, list[str]] = {}
-    for name in names:
-        if len(name) > 1:
-            alike.setdefault(spelt_plainly(name), []).append(name)
-    if twice := [name for some in alike.values() if len(some) > 1 for name in some]:
-        warnings.warn(
-            f"{got} whose names differ in capitals, spaces, a last period or signs that are not seen, "
-            f"{_listed(twice)}; they are counted apart: write those that mean the same alike",
-            stacklevel=5,
         )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import unicodedata
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -118,9 +117,3 @@ def class_names(columns: Sequence[Sequence[Any]]) -> dict[str, int]:
     """Number the text labels in sorted order."""
     found = {label for column in columns for label in column if isinstance(label, str)}
     return {label: i for i, label in enumerate(sorted(label for label in found if label.strip() not in ("", "?")))}
-
-
-def spelt_plainly(name: str) -> str:
-    """Simplify a name, so that spellings that differ in case, spaces, a last period or accent codes become equal."""
-    plain = " ".join(unicodedata.normalize("NFKC", name).casefold().split())
-    return "".join(filter(str.isprintable, plain)).rstrip(".")

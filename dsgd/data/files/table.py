@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import warnings
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Literal, get_args, get_type_hints
 
 from dsgd.data.conversion.assembly import with_float64_inputs
+from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.examples import DataSet
 from dsgd.data.files.table_advice import (
     Need,
@@ -23,6 +24,7 @@ from dsgd.data.files.table_columns import FEW_VALUES, text_above_numbers
 from dsgd.data.files.table_examples import examples_of
 from dsgd.data.files.table_files import Cells, read_cells
 from dsgd.data.representatives import Order
+from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import InputError, bad_value, check_least, check_most
 from topologies.formats.files import version
 
@@ -54,6 +56,7 @@ class Table:
     - `test_skip`: those of the `test` table, if they are not as many
     - `label_suffix`: a text to remove from the end of labels, such as a period
     - `separator`: the sign between the cells; spaces means any run of spaces and tabs outside quotes
+    - `letter_case`: auto takes yes and Yes for one value, and asks about a and A; ignore joins these too; keep none
     """
 
     file: str
@@ -74,13 +77,14 @@ class Table:
     test_skip: int | None = None
     label_suffix: str = ""
     separator: Literal["auto", "spaces", "tab", "comma", "semicolon"] = "auto"
+    letter_case: LetterCase = field(default="auto", kw_only=True, metadata={FIRST_VALUE: "auto"})
 
     _order = Order(train_shuffled=True)
 
     def __post_init__(self) -> None:
         if not 0 < self.test_share < 1:
             raise bad_value("test_share", self.test_share, "a number between 0 and 1")
-        for key in ("labels", "missing", "decimal", "separator"):
+        for key in ("labels", "missing", "decimal", "separator", "letter_case"):
             if vars(self)[key] not in (allowed := get_args(get_type_hints(Table)[key])):
                 raise bad_value(key, vars(self)[key], f"one of {', '.join(allowed)}")
         for key in ("skip", "test_skip") if self.test_skip is not None else ("skip",):
@@ -142,8 +146,12 @@ def _read(spec: Table, wide: bool) -> DataSet:
             raise refusal(spec.file, [*needs, Need(f"with these settings, {error}", {})], given) from None
     if needs or data is None:
         raise refusal(spec.file, [*needs, *doubts], given)
-    for doubt in doubts:
-        warnings.warn(f"{spec.file}: {doubt.found}; say {as_overrides(settings_for([doubt], given))}", stacklevel=2)
+    for advice in doubts:
+        if not advice.stops:
+            remedy = as_overrides(settings_for([advice], given))
+            warnings.warn(f"{spec.file}: {advice.found}; say {remedy}", stacklevel=2)
+    if stopping := [doubt for doubt in doubts if doubt.stops]:
+        return data.with_doubts(str(refusal(spec.file, stopping, given)))
     return data
 
 

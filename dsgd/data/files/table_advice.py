@@ -29,11 +29,13 @@ class Need:
         found: The finding, such as "line 5: got '' in column 'age'".
         settings: The parameters of `Table` that deal with it. A tuple of columns adds to those that are set.
         knob: The parameter that the finding is about; empty if it is about the file.
+        stops: False if the data are right without the settings, which are only advice.
     """
 
     found: str
     settings: Mapping[str, Any]
     knob: str = ""
+    stops: bool = True
 
 
 class Unreadable(InputError):
@@ -42,6 +44,11 @@ class Unreadable(InputError):
     def __init__(self, *needs: Need) -> None:
         super().__init__(needs[0].found)
         self.needs = needs
+
+
+def spelling_need(doubt: str) -> Need:
+    """Ask whether the texts of `Spellings.doubt` are one value."""
+    return Need(f"{doubt} (if they do, task.letter_case=ignore)", {"letter_case": "keep"})
 
 
 def settings_for(needs: Sequence[Need], given: Mapping[str, Any]) -> dict[str, Any]:

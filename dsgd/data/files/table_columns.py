@@ -9,15 +9,16 @@ import warnings
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Literal
 
 import numpy as np
 
 from dsgd.data.conversion.labels import Array
+from dsgd.data.conversion.spellings import LetterCase, spellings_of
 from dsgd.data.conversion.values import LARGEST, MISSING
-from dsgd.data.files.table_advice import Need, Unreadable, as_overrides
+from dsgd.data.files.table_advice import Need, Unreadable, as_overrides, spelling_need
 from dsgd.data.files.table_files import Cells, number
 from dsgd.errors import InputError
 
@@ -61,11 +62,15 @@ class Values:
         name: The column's name.
         cells: Each row's number, or the place of its category in `texts`; NaN if it is missing. (N,) in float64.
         texts: The categories in sorted order; None for a column of numbers.
+        notes: The words for the data line on how the cells were read.
+        doubts: The reasons why the user may mean other values.
     """
 
     name: str
     cells: Array
     texts: tuple[str, ...] | None = None
+    notes: tuple[str, ...] = ()
+    doubts: tuple[Need, ...] = ()
 
 
 def read_column(
@@ -76,6 +81,7 @@ def read_column(
     *,
     suffix: str = "",
     keeps_failures: bool = False,
+    letter_case: LetterCase = "keep",
 ) -> Values:
     """Read one column of all tables.
 
@@ -86,6 +92,7 @@ def read_column(
         decimal: The decimal sign: auto, comma or point.
         suffix: A text to remove from the end of each cell.
         keeps_failures: Among texts, take a spreadsheet's #N/A for a category, with a warning.
+        letter_case: The spellings that are one category, unless the reading is "texts".
 
     Raises:
         Unreadable: A setting must say how to read a cell.
@@ -128,7 +135,8 @@ def read_column(
         warnings.warn(f"{name}: got {failures[0]!r}, which becomes a category; {remedy}", stacklevel=2)
     if reading == "auto":
         _warn_of_amounts(name, present)
-    return _categories(name, cells, {cell: _composed(cell) for cell in (*present, *failures)})
+    composed = {cell: _composed(cell) for cell in (*present, *failures)}
+    return _categories_of_texts(name, cells, composed, len(tables[0]), letter_case)
 
 
 def cell_at(tables: Sequence[Cells], name: str, row: int) -> tuple[str, str]:
@@ -252,6 +260,21 @@ def _categories(name: str, cells: Sequence[str], called: Mapping[str, str], orde
     places = {text: k for k, text in enumerate(texts)}
     codes = {cell: places[text] for cell, text in called.items()}
     return Values(name, np.array([codes.get(cell, math.nan) for cell in cells], np.float64), texts)
+
+
+def _categories_of_texts(
+    name: str, cells: Sequence[str], texts: Mapping[str, str], trained: int, letter_case: LetterCase
+) -> Values:
+    """Make one category of all spellings of a text. The first `trained` cells decide its name."""
+    counts = dict.fromkeys(texts.values(), 0)
+    for cell, count in Counter(cells[:trained]).items():
+        if cell in texts:
+            counts[texts[cell]] += count
+    spellings = spellings_of(name, counts, letter_case)
+    values = _categories(name, cells, {cell: spellings.called[text] for cell, text in texts.items()})
+    if spellings.doubt:
+        values = replace(values, doubts=(spelling_need(spellings.doubt),))
+    return replace(values, notes=(spellings.note,))
 
 
 def _classes_of_numbers(name: str, cells: Sequence[str], numbers: Mapping[str, float], trained: set[str]) -> Values:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import warnings
 from collections.abc import Sequence
 from dataclasses import InitVar, dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Literal, Protocol
 
 import numpy as np
 
 from dsgd.data.columns import NO_COLUMNS, Columns
-from dsgd.data.conversion.assembly import assembled, warn_of_spellings
+from dsgd.data.conversion.assembly import assembled
 from dsgd.data.conversion.labels import Array, kind_of
 from dsgd.data.conversion.scales import large_labels, scale_of, standardised_labels
+from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.described import Column
 from dsgd.data.encoding import Encoding, InputColumn, Scale, TableLayout
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
@@ -65,6 +67,8 @@ class Settings(Protocol):
     def label_suffix(self) -> str: ...
     @property
     def separator(self) -> str: ...
+    @property
+    def letter_case(self) -> LetterCase: ...
 
 
 @dataclass(frozen=True, eq=False, init=False)
@@ -150,40 +154,42 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     owners, sites = None, list[str]()
     if owner:
         owners, sites = _numbered(owner, kept)
-        warn_of_spellings(f"{owner.name}: got owners", sites)
     trained, tested = _split(spec, tables, count, len(kept), owners)
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":
         _check_complete(tables, inputs, required)
 
-    doubts = []
+    used = [column for column in (label, owner, *inputs) if column]
+    doubts = [doubt for column in used for doubt in column.doubts]
     ids = [column.name for column in inputs if not spec.x and is_id(column, len(first))]
     if 0 < len(ids := [name for name in ids if name not in categories]) < len(inputs):
         given = f"{listed([*map(repr, ids)])} as input, which looks like an id and can give away the label"
-        doubts.append(Need(f"got {given}", {"without": tuple(ids)}))
+        doubts.append(Need(f"got {given}", {"without": tuple(ids)}, stops=False))
     if label is None:
         return None, doubts
 
     _warn_of_totals(tables, [*inputs, label], complete)
     notes = [f"labels from column {label.name[:40]!r}", _counted(len(complete) - len(kept), "row", "dropped")]
     notes.append(_counted(sum(int(np.isnan(column.cells[kept]).sum()) for column in inputs), "cell", "filled"))
+    notes += [note for column in used for note in column.notes]
     y, names = (label.cells[kept], []) if label.texts is None else _numbered(label, kept)
     label_scale = Scale()
     if spec.standardise_labels:
         y, label_scale, note = standardised_labels(y, trained)
         notes.append(note)
     elif not names and (found := large_labels(y[trained])):
-        doubts.append(Need(found, {"standardise_labels": True}))
+        doubts.append(Need(found, {"standardise_labels": True}, stops=False))
 
     dtype = np.float64 if wide else np.float32
     columns, blocks = [], []
     for values in inputs:
         columns.append(_fit_column(spec, values, kept[trained], values.name in categories))
         blocks.append(columns[-1].encode(values.cells[kept], values.texts, dtype))
-    layout = TableLayout(tuple(first.columns), label.name, first.named, spec.separator, spec.decimal)
+    layout = TableLayout(tuple(first.columns), label.name, first.named, spec.separator, spec.decimal, spec.letter_case)
     whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
-    whole = replace(whole, columns=Columns(FileColumns.of(tables), kept, owner_names=tuple(sites)))
-    del inputs, required, blocks  # each is as large as the examples, which are now copied
+    beside = FileColumns.of(tables, spec.letter_case, categories)
+    whole = replace(whole, columns=Columns(beside, kept, owner_names=tuple(sites)))
+    del inputs, required, used, blocks  # each is as large as the examples, which are now copied
     data = assembled(
         whole.subset(trained),
         whole.subset(tested),
@@ -213,7 +219,10 @@ def _columns(
     def read(name: str, reading: Reading) -> Values | None:
         try:
             reading = "texts" if name in categories else reading
-            return read_column(tables, name, reading, spec.decimal, keeps_failures=spec.missing == "refuse")
+            refuses = spec.missing == "refuse"
+            return read_column(
+                tables, name, reading, spec.decimal, keeps_failures=refuses, letter_case=spec.letter_case
+            )
         except Unreadable as error:
             needs.extend(error.needs)
             return None
@@ -235,7 +244,8 @@ def _labels(spec: Settings, tables: Sequence[Cells], name: str, by_text: bool) -
     """Read the labels: categories for classes, numbers for a regression."""
     if by_text and spec.labels == "numbers":
         raise bad_value("labels", spec.labels, f"classes, since categories names {name!r}")
-    values = read_column(tables, name, "texts" if by_text else spec.labels, spec.decimal, suffix=spec.label_suffix)
+    read = partial(read_column, tables, name, suffix=spec.label_suffix, letter_case=spec.letter_case)
+    values = read("texts" if by_text else spec.labels, spec.decimal)
     present = values.cells[~np.isnan(values.cells)]
     different = np.unique(present)
     if spec.labels == "auto" and values.texts is None:
@@ -248,7 +258,7 @@ def _labels(spec: Settings, tables: Sequence[Cells], name: str, by_text: bool) -
             found = f"got auto for {given}, which may be a regression (if not, task.labels=classes)"
             raise Unreadable(Need(found, {"labels": "numbers"}, knob="labels"))
         else:
-            values = read_column(tables, name, "classes", spec.decimal, suffix=spec.label_suffix)
+            values = read("classes", spec.decimal)
     if values.texts is None:
         return values
 
@@ -361,7 +371,6 @@ def _fit_column(spec: Settings, column: Values, trained: Array, verbatim: bool) 
         scale = scale_of(cells) if spec.standardise else Scale()
         return InputColumn(column.name, scale, fill=mean if fills else None)
 
-    warn_of_spellings(f"{column.name}: got values", column.texts)
     counts = np.bincount(cells[~gaps].astype(np.int64))
     categories = [column.texts[k] for k in np.flatnonzero(counts)]
     fill = column.texts[counts.argmax()] if fills else None

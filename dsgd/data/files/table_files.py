@@ -10,7 +10,7 @@ import warnings
 import zlib
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from importlib import import_module
@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.columns import Array
+from dsgd.data.conversion.spellings import LetterCase, Spellings, spellings_of
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.errors import InputError, MissingFile
@@ -94,27 +95,47 @@ class Cells:
 
 @dataclass(frozen=True, eq=False)
 class FileColumns(Mapping[str, Array]):
-    """The columns of the training table followed by the test table's, which stay text until one is asked for."""
+    """The columns of the training table followed by the test table's, which stay text until one is asked for.
+
+    Args:
+        tables: The training table, and the test table if there is one.
+        letter_case: The spellings that are one value.
+        verbatim: The columns whose cells stay as they are written.
+    """
 
     tables: tuple[Cells, ...]
+    letter_case: LetterCase = "keep"
+    verbatim: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, tables: Sequence[Cells]) -> FileColumns:
+    def of(cls, tables: Sequence[Cells], letter_case: LetterCase, verbatim: Collection[str]) -> FileColumns:
         """Keep the cells without the numbers of their lines."""
-        return cls(tuple(replace(table, lines=range(len(table))) for table in tables))
+        return cls(tuple(replace(table, lines=range(len(table))) for table in tables), letter_case, frozenset(verbatim))
 
     def __getitem__(self, wanted: str) -> Array:
+        cells = self._cells(wanted)
+        # Numbers sort as numbers, unless that would join two cells, such as long ids or 1.1 and 1.10.
+        numbers = {cell: number(cell) if cell else math.inf for cell in {*cells}}
+        if len({value for value in numbers.values() if not math.isnan(value)}) == len(numbers):
+            return np.array([numbers[cell] for cell in cells])
+        called = self.spellings(wanted).called
+        return np.array([called[cell] for cell in cells], object)
+
+    def spellings(self, wanted: str) -> Spellings:
+        """Return the values that the cells of a column stand for."""
+        cells, first = self._cells(wanted), self.tables[0]
+        name = first.name(wanted)
+        counts = dict.fromkeys(cells, 0) | Counter(cells[: len(first)])
+        return spellings_of(name, counts, "keep" if name in self.verbatim else self.letter_case)
+
+    def _cells(self, wanted: str) -> list[str]:
         if self.tables[0].find(wanted) is None:
             raise KeyError(wanted)
         cells: list[str] = []
         for table in self.tables:
             name = table.find(wanted)
             cells += [""] * len(table) if name is None else table.columns[name].split("\n")
-        # Numbers sort as numbers, unless that would join two cells, such as long ids or 1.1 and 1.10.
-        numbers = {cell: number(cell) if cell else math.inf for cell in {*cells}}
-        if len({value for value in numbers.values() if not math.isnan(value)}) == len(numbers):
-            return np.array([numbers[cell] for cell in cells])
-        return np.array(cells, object)
+        return cells
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.tables[0].columns)

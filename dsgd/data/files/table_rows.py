@@ -6,14 +6,15 @@ import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import numpy as np
 
 from dsgd.data.columns import Array, is_value, plain_value
+from dsgd.data.conversion.spellings import LetterCase, plain_spelling
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.encoding import Encoding, InputColumn, TableLayout
-from dsgd.data.files.table_advice import Unreadable, listed
+from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_columns import ABSENT, NEARLY_A_NUMBER, WRITTEN, Values, cell_at, read_column, with_points
 from dsgd.data.files.table_files import SEPARATORS, Cells, number, read_cells
 from dsgd.errors import InputError, bad_value
@@ -23,6 +24,7 @@ OPTIONS: dict[str, Sequence[object]] = {
     "header": (True, False),
     "separator": (*SEPARATORS,),
     "decimal": ("auto", *WRITTEN),
+    "letter_case": get_args(LetterCase),
 }
 
 
@@ -42,7 +44,7 @@ def table_inputs(encoding: Encoding, rows: Path | Mapping[str, Sequence[Any]], d
         table = _file_cells(rows, layout, skip) if isinstance(rows, Path) else _python_cells(rows, encoding, layout)
         blocks = []
         for column in encoding.columns:
-            values = _read_values(table, column, layout.decimal)
+            values = _read_values(table, column, layout)
             blocks.append(column.encode(values.cells, values.texts, dtype))
     except Unreadable as error:
         need = error.needs[0]
@@ -104,12 +106,12 @@ def _spelling(value: Any, column: InputColumn, decimal: str) -> str:
     return alike[0] if len(alike) == 1 else text
 
 
-def _read_values(table: Cells, column: InputColumn, decimal: str) -> Values:
+def _read_values(table: Cells, column: InputColumn, layout: TableLayout) -> Values:
     """Read a column as the kind that it had in training. Refuse gaps that the training has not filled."""
     if column.categories is None:
-        values = read_column([table], column.name, "numbers", decimal)
+        values = read_column([table], column.name, "numbers", layout.decimal)
     else:
-        values = _read_categories(table, column, column.categories, decimal)
+        values = _read_categories(table, column, column.categories, layout)
     gaps = np.flatnonzero(np.isnan(values.cells))
     if len(gaps) and column.fill is None:
         found = f"{table.file}: {cell_at([table], column.name, gaps[0])[1]}"
@@ -117,7 +119,8 @@ def _read_values(table: Cells, column: InputColumn, decimal: str) -> Values:
     return values
 
 
-def _read_categories(table: Cells, column: InputColumn, categories: Sequence[str], decimal: str) -> Values:
+def _read_categories(table: Cells, column: InputColumn, categories: Sequence[str], layout: TableLayout) -> Values:
+    decimal = layout.decimal
     values = read_column([table], column.name, "texts", decimal)
     absent = ABSENT if any(map(NEARLY_A_NUMBER.fullmatch, categories)) else ABSENT - {"none"}
     texts = list(values.texts or ())
@@ -129,9 +132,25 @@ def _read_categories(table: Cells, column: InputColumn, categories: Sequence[str
             values.cells[values.cells == k] = np.nan
         elif not column.verbatim and with_points(text, decimal) in categories:
             texts[k] = with_points(text, decimal)
+        elif not column.verbatim and (category := _category_of(text, column.name, categories, layout.letter_case)):
+            texts[k] = category
         else:
             unknown.append(repr(text))
     if unknown:
         got = f"{listed(unknown)}, which no training row has"
         warnings.warn(f"{column.name}: got {got}; the inputs for {listed(categories)} are all 0", stacklevel=6)
     return replace(values, texts=tuple(texts))
+
+
+def _category_of(text: str, name: str, categories: Sequence[str], letter_case: LetterCase) -> str | None:
+    """Return the category of which a text is another spelling, if any. Raise Unreadable if only the user knows."""
+
+    def alike(case: LetterCase) -> str | None:
+        plain = plain_spelling(text, case)
+        return next((category for category in categories if plain_spelling(category, case) == plain), None)
+
+    category = alike(letter_case)
+    if category is None and letter_case == "auto" and (doubtful := alike("ignore")):
+        found = f"got {text[:40]!r} in column {name!r}, which may mean {doubtful[:40]!r}"
+        raise Unreadable(Need(f"{found} (if not, letter_case='keep')", {"letter_case": "ignore"}))
+    return category

@@ -54,3 +54,10 @@ def test_a_frame_of_nodes_keeps_the_names():
 def test_a_name_needs_a_run(function):
     with pytest.raises(TypeError, match="got a dict for ours in place of a Run"):
         function(dsgd.named(ours={"n": 4}), lr=[0.1, 0.2], out="out")
+
+
+def test_a_named_value_is_found_by_its_name_or_position():
+    graphs = dsgd.named(sparse="ring", dense="complete")
+    assert (graphs["dense"], graphs[0], graphs[1:]) == ("complete", "ring", ["complete"])
+    with pytest.raises(dsgd.UserError, match="one of sparse, dense"):
+        graphs["ring"]

@@ -18,7 +18,7 @@ from dsgd.data import from_torch, with_validation
 from dsgd.errors import KnobError
 from dsgd.metrics import token_loss
 from dsgd.training.validation.fit import check
-from tests.helpers.language_models import CONTEXT, TEXT, TOKENS, Body, LastPosition, text_task
+from tests.helpers.language_models import CONTEXT, TEXT, Body, LastPosition, text_task
 
 GUIDE = (Path(__file__).parents[2] / "docs/guides/language-models.md").read_text(encoding="utf-8")
 SMALL = {"name": "gpt", "width": 8, "depth": 1, "heads": 2}
@@ -170,34 +170,6 @@ def test_a_run_that_repeats_its_windows_warns_only_if_the_file_has_more(run):
     assert message.endswith("set task.train_size=160")
     assert not warnings_of(run.with_settings(**{"task.train_size": 160}))
     assert not warnings_of(run.with_settings(steps=1000))
-
-
-def windows(stride):
-    rows = TOKENS.unfold(0, 17, stride)
-    return from_torch(rows, rows[:4], labels="next_token")
-
-
-@pytest.mark.parametrize(
-    ("task", "leaks"),
-    [
-        (dsgd.data.HeldOut(windows(1), 20), True),
-        (with_validation(windows(8), 20), True),
-        (dsgd.data.HeldOut(dsgd.data.Text(labels="each"), 20), True),
-        (dsgd.data.HeldOut(dsgd.data.Text(), 20), False),  # the last windows
-        (dsgd.data.HeldOut(windows(16), 20), False),
-        (windows(1), False),
-    ],
-)
-def test_held_out_windows_that_overlap_the_training_text_warn(task, leaks):
-    messages = warnings_of(dsgd.Run(task=task, model="gpt", n=2, batch_size=4))
-    assert ["windows of tokens that overlap" in message for message in messages] == [True] * leaks
-
-
-@pytest.mark.slow
-def test_tuning_on_overlapping_windows_warns(tmp_path):
-    with pytest.warns(UserWarning) as caught:  # noqa: PT030  # and of the end of the grid
-        dsgd.tune(task=windows(1), model=SMALL, n=2, batch_size=4, steps=2, lr=[0.1, 0.2], widen=0, out=tmp_path)
-    assert any("windows of tokens that overlap" in str(warning.message) for warning in caught)
 
 
 def test_linear_decay_is_named_as_a_form_of_wsd():

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import ast
 import hashlib
+import math
 import re
 import subprocess
 import unicodedata
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -23,6 +24,7 @@ import numpy.typing as npt
 
 from dsgd.data.builtin.text_files import FileWindows, read_windows
 from dsgd.data.changes import versions_of
+from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order, source_of
 from dsgd.declarations import FIRST_VALUE
@@ -185,7 +187,15 @@ def _load(spec: Text) -> DataSet:
     train = _examples([part[:, :-HELD_OUT] for part in parts], spec, "train_size")
     test = _examples([part[:, -HELD_OUT:] for part in parts], spec, "test_size")
     digest = _digest(*WHERE_INSTALLED.keys() & {*domains})
-    return DataSet(train, test, len(CHARACTERS), digest, tokens=True, open_classes=spec.labels == "each")
+    data = DataSet(train, test, len(CHARACTERS), digest, tokens=True, open_classes=spec.labels == "each")
+    return replace(data, description=Description(reach=_reach(parts, spec)))
+
+
+def _reach(parts: list[Tokens], spec: Text) -> int:
+    """Return the number of following training windows that a window overlaps. Those of the domains alternate."""
+    starts = min(map(len, parts)) * (SEGMENT - HELD_OUT - spec.context)
+    stride = max(1, (starts - 1) // max(1, spec.train_size - 1))
+    return len(parts) * (math.ceil(spec.context / stride) - 1)
 
 
 def _examples(parts: list[Tokens], spec: Text, knob: str) -> Examples:

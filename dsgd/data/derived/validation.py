@@ -20,7 +20,8 @@ from dsgd.errors import bad_value, check_least
 class Validated(ValidationSplit):
     """A validation set beside the test set: random training examples of `source`, which are not trained on.
 
-    The metric accuracy then has `validation_` columns. The examples are the same in every run.
+    The metric accuracy then has `validation_` columns. The examples are the same in every run. Of overlapping windows
+    they are the last ones.
 
     - `source`: the data set
     - `size`: the number of validation examples

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from numbers import Integral
 from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
-from dsgd.declarations import declared
+from dsgd.declarations import FIRST_VALUE, declared
 from dsgd.ensemble.rng import generator, normal_rows
 from dsgd.errors import KnobError, bad_value
 from topologies.node_names import node_index
@@ -91,10 +91,13 @@ class AttackTraits:
             attackers send their true vectors.
         relabel: A method `relabel(y, classes)` that returns the labels on which the attackers train, in the shape and
             type of the true ones `y` (attackers, B, ...). It needs data with classes.
+        own_shards: True if attackers that forge get their own shards of a built-in partition. By default the honest
+            nodes divide the data, since nobody learns from a forger's examples.
     """
 
     forge: Callable[[View], Tensor] | None = None
     relabel: Callable[[Tensor, int], Tensor] | None = None
+    own_shards: bool = False
 
 
 @dataclass(frozen=True)
@@ -112,6 +115,13 @@ class Attacking:
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "attackers", read_attackers(self.attackers))
+
+
+@dataclass(frozen=True)
+class Forging(Attacking):
+    """The parameters of dsgd's attacks on messages."""
+
+    own_shards: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: True})
 
 
 def read_attackers(given: Any) -> Attackers:

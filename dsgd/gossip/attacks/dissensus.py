@@ -5,18 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.gossip.attacks.attack import Attacking, View, check_finite
+from dsgd.gossip.attacks.attack import Forging, View, check_finite
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
 @dataclass(frozen=True)
-class Dissensus(Attacking):
+class Dissensus(Forging):
     """Send each receiver what cancels the pull of its honest neighbours, so that the replicas never agree.
 
     - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `strength`: the paper's epsilon; at 1 plain gossip leaves the receiver where it is, above 1 it moves away
+    - `own_shards`: true gives the attackers shards of the partition, which the honest nodes then lack
     """
 
     strength: float = 1.0

@@ -8,20 +8,21 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.gossip.attacks.attack import Attacking, View, check_finite
+from dsgd.gossip.attacks.attack import Forging, View, check_finite
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
 @dataclass(frozen=True)
-class LittleIsEnough(Attacking):
+class LittleIsEnough(Forging):
     """Send the honest mean plus z standard deviations in each coordinate, which hides among the honest vectors.
 
     Both are those of the m honest vectors that the receiver has, with the divisor m - 1. One vector has no deviation.
 
     - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `z`: the number of standard deviations
+    - `own_shards`: true gives the attackers shards of the partition, which the honest nodes then lack
     """
 
     z: float = 1.5

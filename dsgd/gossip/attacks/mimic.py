@@ -9,19 +9,20 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.errors import check_least
-from dsgd.gossip.attacks.attack import Attacking, View
+from dsgd.gossip.attacks.attack import Forging, View
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
 @dataclass(frozen=True)
-class Mimic(Attacking):
+class Mimic(Forging):
     """Send a copy of one honest vector, so that its replica's data weigh too much.
 
     - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `target`: the node that is copied. For a receiver that does not hear it, the next honest one by number that it
       hears is copied; after the last node comes node 0
+    - `own_shards`: true gives the attackers shards of the partition, which the honest nodes then lack
     """
 
     target: int = 0

@@ -6,19 +6,20 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.errors import check_least
-from dsgd.gossip.attacks.attack import Attacking, View, check_finite
+from dsgd.gossip.attacks.attack import Forging, View, check_finite
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
 @dataclass(frozen=True)
-class Noise(Attacking):
+class Noise(Forging):
     """Send Gaussian noise. Each Byzantine node draws once per communication round, for all its neighbours.
 
     - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `deviation`: the standard deviation of each number
     - `centred`: add the noise to the mean of the honest vectors that the receiver has, not to 0
+    - `own_shards`: true gives the attackers shards of the partition, which the honest nodes then lack
     """
 
     deviation: float = 1.0

@@ -8,18 +8,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.gossip.attacks.attack import Attacking, View, check_finite
+from dsgd.gossip.attacks.attack import Forging, View, check_finite
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
 @dataclass(frozen=True)
-class SignFlip(Attacking):
+class SignFlip(Forging):
     """Send the negative mean of the honest vectors that the receiver has, times a scale.
 
     - `attackers`: their number, which the seed draws, or a list of their nodes by index or name
     - `scale`: 1 flips the sign; any other is the inner-product attack
+    - `own_shards`: true gives the attackers shards of the partition, which the honest nodes then lack
     """
 
     scale: float = 1.0

@@ -8,6 +8,7 @@ import numpy as np
 
 from dsgd.data.described import Column
 from dsgd.data.examples import DataSet
+from dsgd.data.files.table_files import column_spellings
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.errors import one_line
 
@@ -15,12 +16,13 @@ NAMED, LONGEST_NAME = 6, 24  # names in a list, and letters of a name
 KINDS = {"float": "number", "long": "whole number", "bool": "truth value"}
 
 
-def overview(data: DataSet, shards: Sequence[Sized] | None = None) -> str:
+def overview(data: DataSet, shards: Sequence[Sized] | None = None, by: str | None = None) -> str:
     """Return the line. It looks at labels and shapes alone, so inputs in a file stay unread.
 
     Args:
         data: The data set.
         shards: The training rows of each replica; None if all draw from the whole set.
+        by: The column that the partition reads, if any.
 
     >>> from dsgd.data import Digits
     >>> overview(Digits().load()).split("; ")[:2]
@@ -34,7 +36,11 @@ def overview(data: DataSet, shards: Sequence[Sized] | None = None) -> str:
     if shards is not None:
         least, most = min(map(len, shards)), max(map(len, shards))
         parts.append(f"{f'{least:,} to ' * (least < most)}{_counted(most, 'row')} a replica")
-    return one_line("; ".join([*parts, *data.description.notes]))
+    parts += data.description.notes
+    note = column_spellings(data.train.columns, by).note
+    if note and note not in parts:
+        parts.append(note)
+    return one_line("; ".join(parts))
 
 
 def _inputs(data: DataSet) -> str:

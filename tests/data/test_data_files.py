@@ -68,10 +68,8 @@ def test_a_wrong_cell_is_named(old, new, message, table):
         table(CLEAN.replace(old, new))
 
 
-@pytest.mark.parametrize(("old", "new", "message"), [(",red,b", ",Red,b", "got owners"), (".5", " kg", "category")])
-def test_likely_mistakes_cause_a_warning(old, new, message, table):
-    with pytest.warns(UserWarning, match=message):
-        table(CLEAN.replace(old, new), owner="colour")
+def test_amounts_with_a_unit_are_doubted(table):
+    assert "becomes a category" in table(CLEAN.replace(".5", " kg")).description.doubts[0]
 
 
 def test_whole_numbers_that_may_be_amounts_need_a_decision(table):

@@ -69,3 +69,25 @@ def test_torch_data_are_warned_of_alike_but_not_of_ids():
     assert "got inputs as large as" in of(ONE_LARGE, Y)
     assert "got labels of mean" in of(X, Y + 99.5)
     assert not of(ONE_LARGE.astype(np.int64), Y)
+
+
+def test_floats_that_would_leave_classes_empty_need_a_decision(tmp_path_factory):
+    def doubts(y, **settings):
+        with warnings.catch_warnings(action="ignore"):
+            return arrays(tmp_path_factory.mktemp("arrays"), X, y, **settings)().description.doubts
+
+    ages = 18.0 + np.arange(600) % 50
+    assert "task.labels=numbers" in doubts(ages)[0]
+    assert not doubts(ages, labels="numbers") + doubts(ages, labels="classes") + doubts(ages.astype(int))
+    assert not doubts(ages - 17) + doubts(3.0 + 5 * Y)
+
+
+@pytest.mark.filterwarnings("ignore:.*(scale both alike|usual learning rates)")
+@pytest.mark.parametrize("name", ["x", "test_x"])
+def test_bytes_in_only_one_split_are_refused_unless_the_other_is_scaled(tmp_path_factory, name):
+    pixels = np.random.default_rng(0).integers(0, 256, (50, 9), np.uint8)
+    for other, is_doubtful in ((pixels.astype(np.int64), True), (pixels / 255, False), (pixels, False)):
+        folder = tmp_path_factory.mktemp("arrays")
+        load = arrays(folder, pixels, Y[:50])
+        np.save(folder / f"{name}.npy", other)
+        assert ("only uint8 is divided by 255" in "".join(load().description.doubts)) == is_doubtful

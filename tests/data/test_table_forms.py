@@ -5,10 +5,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dsgd.config import load_config
 from dsgd.data import Table
 from dsgd.data.overview import overview
 from dsgd.errors import UserError
-from tests.helpers.tables import AB, V, advised, in_order, write
+from tests.helpers.tables import AB, V, advised, in_order, settled, write
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
@@ -23,8 +24,17 @@ def test_a_table_without_names_has_columns_by_number():
     file = write(Path(named).read_text().partition("\n")[2].replace("\n", ",\n"))
     assert Table(file, header=False, y=-2).load().sha256 == Table(named).load().sha256
     assert advised(file, "task.y=1") == Table(file, header=False, y=1)
-    with pytest.warns(UserWarning, match="task.header=false task.y=1"):
-        Table(write("5.1,0\n" + "4.5,0\n3.5,1\n" * 4), y="0").load()
+
+
+def test_the_user_decides_a_first_row_that_looks_like_an_example():
+    file = write("5.1,0\n" + "4.5,0\n3.5,1\n" * 4)
+    assert settled(file, "task.y=0") == Table(file, header=False, y=1)
+    assert "task.header=names" in Table(file, y=0).load().description.doubts[0]
+    named = load_config(
+        None, ["task=table", f"task.file={file}", "task.y=0", "task.header=names", "n=2", "batch_size=1"]
+    )
+    data = named.task.data.load()
+    assert (data.sha256, data.description.doubts) == (Table(file, y=0).load().sha256, ())
 
 
 @pytest.mark.parametrize("y", ["diagnosis", "COLUMN"])

@@ -1,4 +1,4 @@
-"""Tables as people have them are read rightly by a setting, which a refusal or a warning names."""
+"""Tables as people have them are read rightly by a setting, which a refusal names."""
 
 import gzip
 import json
@@ -16,11 +16,12 @@ from dsgd.config import load_config
 from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
 from dsgd.data.described import Column
 from dsgd.data.files import table_files
+from dsgd.data.files.table_examples import OWNERS_BY_NUMBER
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
 from dsgd.training.validation.fit import check, sampler_of
-from tests.helpers.tables import AB, V, advised, in_order, write
+from tests.helpers.tables import AB, V, advised, in_order, settled, write
 from tests.helpers.worlds import corrections_for
 from topologies import graph_from_file
 
@@ -32,7 +33,17 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.slow
+SORTED = ["b"] * 8 + ["c"] * 8 + ["a"] * 8
+
+
+@pytest.mark.parametrize("name", ["id", "userId", "rownames", "...1", "Unnamed: 0.1", "index"])
+def test_a_column_with_the_name_of_an_id_is_refused(name):
+    file = write(**{name: [str(k * 37 % 101) for k in range(24)]})
+    assert settled(file).load().sha256 == Table(write()).load().sha256
+    kept = Table(file, x=["v", name]).load()
+    assert (kept.sha256, kept.description.doubts) == (Table(file).load().sha256, ())
+
+
 @pytest.mark.parametrize(
     ("name", "cells"),
     [
@@ -41,22 +52,34 @@ def _in_an_empty_folder(tmp_path, monkeypatch):
         ("No", [*range(1, 9), *range(10, 26)]),
         ("Patient", range(1100, 1028, -3)),
         ("code", [f"p{k}" for k in range(24)]),
-        *((name, [k * 37 % 101 for k in range(24)]) for name in ("id", "userId", "rownames", "...1", "Unnamed: 0.1")),
     ],
 )
-def test_an_id_among_the_inputs_causes_a_warning(name, cells):
-    file = write(**{name: [*map(str, cells)]})
-    with pytest.warns(UserWarning, match="looks like an id") as warned:
-        Table(file).load()
-    pasted = shlex.split(str(warned[0].message).partition("; say ")[2])
-    without = load_config(None, ["task=table", f"task.file={file}", "batch_size=1", "topology.n=2", *pasted]).task.data
-    assert without.load().sha256 == Table(write()).load().sha256
-    assert len(Table(file, x=["v", name]).load().description.columns) == 2
+def test_another_id_is_refused_only_if_the_rows_are_sorted_by_label(name, cells):
+    column = {name: [*map(str, cells)]}
+    assert not Table(write(**column)).load().description.doubts
+    for labels in (SORTED, [f"-0.{k:02}1" for k in range(24)]):
+        assert settled(write(**column, label=labels)).without == (name,)
 
 
 def test_other_whole_numbers_are_no_ids():
     cells = [str(k * 37 % 101) for k in range(24)]
-    assert Table(write(paid=cells, humid=cells, X=cells, store_id=["1", "2"])).load().train.shape == (5,)
+    columns = dict.fromkeys(["paid", "humid", "X", "width", "grid"], cells)
+    data = Table(write(**columns, index=cells[:20], store_id=cells[:9], label=SORTED)).load()
+    assert (data.train.shape, data.description.doubts) == ((8,), ())
+
+
+def test_doubts_refuse_a_training_but_not_the_run_or_its_data():
+    run = Run(task=Task(HeldOut(Table(write(id=[*map(str, range(24))])), 3)), n=2, batch_size=2)
+    assert run.task.data.load().train.shape == (2,)
+    with pytest.raises(UserError, match=r"looks like an id.*task\.without=\[id\]"):
+        check(run)
+
+
+def test_one_refusal_names_the_settings_of_needs_and_doubts():
+    file = write(id=[*map(str, range(24))], w=["1", ""], sex=["m", "M", "f"])
+    table = advised(file)
+    assert table == Table(file, missing="fill", letter_case="keep", without="id")
+    assert not table.load().description.doubts
 
 
 def test_warnings_point_at_the_line_of_the_caller():
@@ -111,18 +134,24 @@ def test_a_stray_quote_does_not_swallow_rows_silently():
 
 
 @pytest.mark.parametrize("cells", [["<0.5", "<0.5", "5.5"], ["-", "-", "3"], [f"EUR {k}" for k in range(12)]])
-def test_amounts_that_become_categories_cause_a_warning(cells):
+def test_amounts_that_become_categories_are_refused(cells):
     file = write(crp=cells)
-    with pytest.warns(UserWarning, match=r"becomes a category.*task\.categories=\[crp\]"):
-        warned = Table(file).load()
-    assert Table(file, categories="crp").load().sha256 == warned.sha256
+    assert settled(file) == Table(file, categories="crp")
+    assert Table(file, categories="crp").load().sha256 == Table(file).load().sha256
+
+
+@pytest.mark.parametrize("cells", [[*"ABCDEFGH0123"], [f"{k}-{k + 4}" for k in range(0, 60, 5)]])
+def test_characters_and_ranges_are_no_amounts(cells):
+    assert not Table(write(w=cells, label=cells)).load().description.doubts
 
 
 def test_the_error_of_a_spreadsheet_is_missing():
     assert advised(write(label=["#N/A", "a", "b"])).load().description.classes == ("a", "b")
     assert advised(write(w=["#DIV/0!", "#N/A", "2"])).load().description.columns[1] == Column("w")
-    with pytest.warns(UserWarning, match="'#N/A', which becomes a category"):
-        assert Table(write(w=["#N/A", "red", "blue"])).load().description.columns[1] == Column("w", 3)
+    file = write(w=["#N/A", "red", "blue"])
+    assert settled(file).load().description.columns[1] == Column("w", 2)
+    kept = Table(file, categories="w").load()
+    assert (kept.sha256, kept.description.doubts) == (Table(file).load().sha256, ())
 
 
 @pytest.mark.parametrize("error", ["#NV", "#WERT!", "#VALEUR!", "#¡DIV/0!", "#¿NOMBRE?", "#N/D", "#VALORE!"])
@@ -138,31 +167,57 @@ def test_na_among_texts_is_missing_if_it_is_so_among_numbers():
     assert advised(file) == Table(file, missing="fill", categories="region")
 
 
-def test_a_last_row_of_sums_causes_a_warning():
-    rows = "region,units,label\n" + "north,10,0.33\nsouth,25,0.17\n" * 12
-    with pytest.warns(UserWarning, match="line 26: got the sums of the columns"):
-        Table(write(rows + "Total,420,6.0\n"), labels="numbers").load()
-    Table(write(rows + "north,400,5.0\n"), labels="numbers").load()
-    Table(write(rows + "Total,420,\n"), labels="numbers", missing="drop").load()
+SALES = "region,units,label\n" + "north,10,0.33\nsouth,25,0.17\n" * 12
+
+
+def test_a_last_row_of_sums_is_dropped_or_kept_by_a_setting():
+    clean, file = write(SALES), write(SALES + "Total,420,6.0\n")
+    data = settled(file, "task.labels=numbers").load()
+    assert data.sha256 == Table(clean, labels="numbers").load().sha256
+    assert "1 row of totals dropped" in data.description.notes
+    assert advised(write(SALES + ",420,\n"), "task.labels=numbers").load().sha256 == data.sha256
+    tested = settled(clean, f"task.test={file}", "task.labels=numbers", "task.standardise=false").load()
+    assert (len(tested.train), len(tested.test)) == (24, 24)
+    kept = Table(file, labels="numbers", totals="keep").load()
+    assert (kept.sha256, kept.description.doubts) == (Table(file, labels="numbers").load().sha256, ())
+
+
+def test_another_last_row_stays_and_an_incomplete_one_is_dropped_as_missing():
+    data = Table(write(SALES + "north,400,5.0\n"), labels="numbers", totals="drop").load()
+    assert len(data.train) + len(data.test) == 25
+    assert not Table(write(SALES + "Total,420,\n"), labels="numbers", missing="drop").load().description.doubts
 
 
 def test_the_test_file_may_spell_a_class_in_another_way():
     train, test = write(label=["0.5", "1.5"]), write(label=["0.50", "1.50"])
-    with pytest.warns(UserWarning, match="one value"):
-        data = Table(train, test=test, labels="classes").load()
-    assert (data.classes, data.test.y[:2].tolist()) == (2, [0, 1])
+    data = Table(train, test=test, labels="classes").load()
+    assert (data.classes, data.test.y[:2].tolist(), data.description.doubts) == (2, [0, 1], ())
+    assert "'0.50' is '0.5' in column 'label'" in data.description.notes
 
 
 def test_codes_and_long_ids_are_told_apart_by_their_text():
     file = write(label=["250.1", "250.10", "41.9"])
-    with pytest.warns(UserWarning, match="counted apart"):
-        assert in_order(file, labels="classes")[2][:3] == [1, 2, 0]
-    with pytest.warns(UserWarning, match="task.labels=classes if they are codes"):
-        Table(file, standardise_labels=True).load()
-    with pytest.warns(UserWarning, match="one value"):
-        assert in_order(write(label=["1", "1.0", "10", "2"]))[2][:4] == [0, 0, 2, 1]
+    assert in_order(file, labels="classes")[2][:3] == [1, 2, 0]
+    assert settled(file, "task.labels=classes").load().classes == 3
+    assert not Table(file, labels="classes", letter_case="keep").load().description.doubts
+    assert settled(write(label=["0.5", "1.5"])).labels == "numbers"
+    assert not Table(file, standardise_labels=True).load().description.doubts
+    assert in_order(write(label=["1", "1.0", "10", "2"]))[2][:4] == [0, 0, 2, 1]
     users = write(user=[f"123456789012345678{k}" for k in range(4)])
     assert np.bincount(Table(users, owner="user").load().train.owners).tolist() == [5] * 4
+
+
+def test_owners_sort_with_their_numbers_by_value_and_classes_as_text():
+    names = [f"client_{k}" for k in range(12)]
+    data, _, y = in_order(write(site=names, label=names), owner="site")
+    assert data.train.columns.owner_names == tuple(names)
+    assert data.train.owners[np.argsort(data.train.rows)].tolist() == [*range(12)] * 2
+    assert y[:3] == [0, 1, 4]
+    assert OWNERS_BY_NUMBER in data.description.notes
+    for sites in (names[:10], ["-2.5", "-1.5", "0.25", "3", "1e1"]):
+        data = Table(write(site=sites), owner="site").load()
+        assert data.train.columns.owner_names == tuple(sites)
+        assert OWNERS_BY_NUMBER not in data.description.notes
 
 
 def test_signs_are_two_classes():
@@ -199,7 +254,7 @@ def test_a_refusal_names_all_settings_in_a_form_to_paste():
     file = write(separator=";", w=["1,125", ""], empty=[""], gone=["1"], **odd)
     file = write("Report of May\n\n" + Path(file).read_text())
     table = advised(file, "task.without=[gone]")
-    assert table == Table(file, skip=2, decimal="comma", missing="fill", without=("gone", "empty"), categories=[*odd])
+    assert table == Table(file, decimal="comma", missing="fill", without=("gone", "empty"), categories=[*odd])
     assert table.load().train.shape == (17,)
 
 
@@ -312,7 +367,13 @@ def test_many_owners_cause_a_warning_that_names_replica_examples():
 @pytest.mark.slow
 @pytest.mark.thorough
 def test_the_command_shows_a_warning_once_and_without_a_source():
-    words = "run", "task=table", f"task.file={write(id=[*map(str, range(24))])}", "topology.n=2", "batch_size=2"
+    words = (
+        "run",
+        "task=table",
+        f"task.file={write(label=[f'{k}0.5' for k in range(24)])}",
+        "topology.n=2",
+        "batch_size=2",
+    )
     command = [sys.executable, "-m", "dsgd.cli", *words, "steps=1", "backend=processes", "backend.actors=2"]
     err = subprocess.run(command, capture_output=True, text=True, check=True).stderr
-    assert [line[:15] for line in err.splitlines() if "looks like an id" in line] == ["warning: 0.csv:"]
+    assert [line[:15] for line in err.splitlines() if "usual learning rates" in line] == ["warning: 0.csv:"]

@@ -13,6 +13,9 @@ from dsgd.data.groups import groups_of
 from dsgd.data.overview import overview
 from dsgd.data.preprocessing import preprocessing_of
 from dsgd.errors import UserError
+from dsgd.training import Run, Task
+from dsgd.training.validation.data_line import data_line
+from dsgd.training.validation.fit import check
 from tests.helpers.tables import V, settled, write
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -80,6 +83,16 @@ def test_a_partition_has_the_same_groups():
     cells = [*CLEAN[:-1], "GAS"]
     assert groups(cells) == groups(CLEAN)
     assert max(groups(cells, letter_case="keep")) == max(groups(cells, categories="w")) == 3
+
+
+def test_a_partition_by_a_column_that_is_no_input_has_its_note_and_doubt():
+    def run(cells, **settings):
+        return Run(task=Task(Table(write(w=cells), without="w", **settings), ByColumn("w")), n=2, batch_size=2)
+
+    assert f"{MERGED} in column 'w': 'GAS' is 'gas'" in data_line(run(["gas", "oil"] * 11 + ["GAS", "oil"]))
+    with pytest.raises(UserError, match=r"got 'A' and 'a' in column 'w'.*task\.letter_case=keep"):
+        check(run(["a", "A"]))
+    check(run(["a", "A"], letter_case="keep"))
 
 
 def test_new_rows_may_have_another_spelling():

@@ -94,9 +94,11 @@ def assembled(
         warnings.warn(f"train: {unscaled}; {remedies.inputs}", stacklevel=3)
     if remedies.labels and kind == "numbers" and (large := large_labels(train.y)):
         warnings.warn(f"train: {large}; {remedies.labels}", stacklevel=3)
+    doubts: tuple[str, ...] = ()
     if kind == "classes":
         if classes is None:
-            _warn_of_gaps(np.union1d(train.y, test.y), least, remedies.gaps)
+            are_floats = labels == "auto" and like.dtype.kind == "f"
+            doubts = _check_gaps(np.union1d(train.y, test.y), least, remedies.gaps, are_floats)
         _warn_of_labels(train.y, test.y, names or {})
     if kind == "positions" and not label_shape and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
         # A lower bound, which has decided the size of stored models.
@@ -104,7 +106,7 @@ def assembled(
         least = max(least, _vocabulary(ids, train.y[: len(ids)], test.x, shifted or NOT_SHIFTED in notes))
     criterion = {"numbers": "mean_squared_error", "binary": BINARY}.get(kind, "cross_entropy")
     called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
-    description = Description(tuple(columns), called, tuple(notes), encoding=encoding)
+    description = Description(tuple(columns), called, tuple(notes), encoding=encoding, doubts=doubts)
     data = DataSet(
         train, test, classes or least, sha256, criterion, tokens, arguments, description, label_shape=label_shape
     )
@@ -179,14 +181,19 @@ def _warn_of_scales(train: Inputs, test: Inputs) -> None:
         )
 
 
-def _warn_of_gaps(found: Labels, classes: int, remedy: str) -> None:
-    """Warn of empty classes that exist only because the labels do not count from 0."""
-    if empty := classes - len(found):
-        warnings.warn(
-            f"the labels make {classes} classes, {empty} of them without examples; number them from 0 on without gaps"
-            + (remedy and f", or {remedy.format(classes=classes)}"),
-            stacklevel=4,
-        )
+def _check_gaps(found: Labels, classes: int, remedy: str, are_floats: bool) -> tuple[str, ...]:
+    """Warn of empty classes. Return a doubt instead if only the lack of fractions has made classes of floats."""
+    empty = classes - len(found)
+    advice = "number them from 0 on without gaps"
+    if remedy:
+        advice += f", or {remedy.format(classes=classes)}"
+    # Classes are often counted from 1, or are two digits out of ten.
+    if are_floats and empty > 1 and len(found) > 2:
+        got = f"whole numbers as floats, which make {classes} classes, {empty} of them without examples"
+        return (f"labels: got {got}; expected a sign that they are classes: give them as integers, {advice}",)
+    if empty:
+        warnings.warn(f"the labels make {classes} classes, {empty} of them without examples; {advice}", stacklevel=4)
+    return ()
 
 
 def _warn_of_labels(train: Labels, test: Labels, names: Mapping[str, int]) -> None:

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, cast
 import numpy as np
 
 from dsgd.data.changes import HashedFile, Versions, file_and_member, hashed, versions_of
-from dsgd.data.conversion.assembly import Remedies, assembled
+from dsgd.data.conversion.assembly import LOOKED_AT, Remedies, assembled
 from dsgd.data.conversion.labels import Array, ArrayKind, check_kind
 from dsgd.data.conversion.values import as_images, check_ids
 from dsgd.data.examples import DataSet, Examples, Inputs
@@ -154,7 +154,12 @@ def _load(spec: Arrays, versions: Versions) -> DataSet:
         y, test_y, names = (y > 0).astype(np.int64), (test_y > 0).astype(np.int64), {"-1": 0, "+1": 1}
     train = _examples(spec, "x", x, y, files[named["x"][0]], tokens)
     test = _examples(spec, "test_x", test_x, test_y, files[named["test_x"][0]], tokens).loaded()
-    return assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
+    data = assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
+    scaled, other = (x, test_x) if x.dtype == np.uint8 else (test_x, x)
+    if not tokens and scaled.dtype == np.uint8 != other.dtype and other[:LOOKED_AT].max() > 1:
+        got = f"{test_x.dtype} beside {x.dtype} in x, and only uint8 is divided by 255"
+        return data.with_doubts(f"test_x: got {got}; expected both as uint8, or both as floats, which stay as they are")
+    return data
 
 
 def _examples(spec: Arrays, knob: str, array: Array, y: Array, file: HashedFile, tokens: bool) -> Examples:

@@ -22,7 +22,7 @@ from dsgd.data.files.table_advice import (
 )
 from dsgd.data.files.table_columns import FEW_VALUES, text_above_numbers
 from dsgd.data.files.table_examples import examples_of
-from dsgd.data.files.table_files import Cells, read_cells
+from dsgd.data.files.table_files import Cells, Header, read_cells
 from dsgd.data.representatives import Order
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import InputError, bad_value, check_least, check_most
@@ -48,15 +48,17 @@ class Table:
     - `standardise`: give each numeric input mean 0 and deviation 1 over the training rows
     - `without`: columns that are no inputs, such as an id
     - `missing`: drop the rows with a missing cell, or fill it with the training rows' mean or most frequent value
-    - `header`: false if the first row is an example; columns then have numbers from 0, and -1 is the last
+    - `header`: false if the first row is an example; columns then have numbers from 0, and -1 is the last;
+      names if that row has names that look like an example, such as years
     - `categories`: columns whose cells are categories as they are written, also numbers, NA and ?
     - `standardise_labels`: give a regression's labels mean 0 and deviation 1; losses are then shares of their variance
     - `decimal`: the decimal sign, comma or point; the other one may separate thousands
-    - `skip`: the lines above the table, such as a title
+    - `skip`: the lines above the table; 0 skips only lines that must be a title
     - `test_skip`: those of the `test` table, if they are not as many
     - `label_suffix`: a text to remove from the end of labels, such as a period
     - `separator`: the sign between the cells; spaces means any run of spaces and tabs outside quotes
     - `letter_case`: auto takes yes and Yes for one value, and asks about a and A; ignore joins these too; keep none
+    - `totals`: drop a last row that has the sums of the columns, or keep it as an example
     """
 
     file: str
@@ -69,7 +71,7 @@ class Table:
     standardise: bool = True
     without: tuple[str | int, ...] = ()
     missing: Literal["refuse", "drop", "fill"] = "refuse"
-    header: bool = True
+    header: Header = True
     categories: tuple[str | int, ...] = ()
     standardise_labels: bool = False
     decimal: Literal["auto", "comma", "point"] = "auto"
@@ -78,15 +80,18 @@ class Table:
     label_suffix: str = ""
     separator: Literal["auto", "spaces", "tab", "comma", "semicolon"] = "auto"
     letter_case: LetterCase = field(default="auto", kw_only=True, metadata={FIRST_VALUE: "auto"})
+    totals: Literal["refuse", "drop", "keep"] = field(default="refuse", kw_only=True, metadata={FIRST_VALUE: "refuse"})
 
     _order = Order(train_shuffled=True)
 
     def __post_init__(self) -> None:
         if not 0 < self.test_share < 1:
             raise bad_value("test_share", self.test_share, "a number between 0 and 1")
-        for key in ("labels", "missing", "decimal", "separator", "letter_case"):
+        for key in ("labels", "missing", "decimal", "separator", "letter_case", "totals"):
             if vars(self)[key] not in (allowed := get_args(get_type_hints(Table)[key])):
                 raise bad_value(key, vars(self)[key], f"one of {', '.join(allowed)}")
+        if self.header not in (True, False, "names"):
+            raise bad_value("header", self.header, "true, false or names")
         for key in ("skip", "test_skip") if self.test_skip is not None else ("skip",):
             check_least(self, **{key: 0})
             check_most(self, **{key: MOST_SKIPPED})
@@ -97,7 +102,10 @@ class Table:
             object.__setattr__(self, key, None if vars(self)[key] is None else str(vars(self)[key]))
 
     def load(self) -> DataSet:
-        """Read the table. Raise ValueError naming what does not fit, and all the settings that the file needs."""
+        """Read the table. Raise ValueError naming what does not fit, and all the settings that the file needs.
+
+        A doubtful table, such as one with a row of totals, is returned with its doubts, which refuse a training.
+        """
         paths = [Path(file).absolute() for file in (self.file, self.test) if file]
         return _load(self, tuple((path, version(path)) for path in paths))
 
@@ -156,10 +164,11 @@ def _read(spec: Table, wide: bool) -> DataSet:
 
 
 def _tables(spec: Table) -> list[Cells]:
-    read = partial(read_cells, label=str(spec.y), header=spec.header, separator=spec.separator)
-    tables = [read(spec.file, skip=spec.skip)]
+    read = partial(read_cells, wanted=[str(spec.y)], header=spec.header, separator=spec.separator)
+    skip = spec.skip or None
+    tables = [read(spec.file, skip=skip)]
     if spec.test:
-        skip = spec.skip if spec.test_skip is None else spec.test_skip
+        skip = skip if spec.test_skip is None else spec.test_skip
         tables.append(read(spec.test, skip=skip, of_test=True))
         if not spec.header and len(tables[1].columns) != (width := len(tables[0].columns)):
             raise InputError(f"{spec.test}: got {len(tables[1].columns)} columns; expected {width}, as in {spec.file}")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import re
 import unicodedata
-import warnings
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -18,7 +17,7 @@ import numpy as np
 from dsgd.data.conversion.labels import Array
 from dsgd.data.conversion.spellings import LetterCase, spellings_of
 from dsgd.data.conversion.values import LARGEST, MISSING
-from dsgd.data.files.table_advice import Need, Unreadable, as_overrides, spelling_need
+from dsgd.data.files.table_advice import Need, Unreadable, spelling_need
 from dsgd.data.files.table_files import Cells, number
 from dsgd.errors import InputError
 
@@ -28,6 +27,7 @@ Reading = Literal["auto", "numbers", "classes", "texts"]
 FEW_VALUES = 10
 NEARLY_A_NUMBER = re.compile(r"[-+−(']?[$€£]?\s?[\d.,][\d.,\s']*([eE][-+]?\d+)?[%$€£)]?")
 AMOUNT = re.compile(r"[<>≤≥~]?=? ?([A-Z]{3} |[$€£¥])?[-+−]?\d")  # the start of <0.5, -3 C, EUR 5 and dates
+RANGE = re.compile(r"(?!\d{4}-\d\d$)\d+ ?[-–] ?\d+")  # such as the ages 20-29, but no month
 DECIMAL_COMMA = re.compile(r"^[-+]?\d+,\d+(?:[eE][-+]?\d+)?$", re.MULTILINE)
 THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
 WRITTEN = {  # a number by its decimal sign; the other sign may separate thousands
@@ -47,8 +47,9 @@ FAILED_FORMULAS = {  # as Excel saves them in English, German, French, Spanish a
     *("#valore!", "#rif!", "#nome?", "#nullo!"),
 }
 ABSENT = MISSING | FAILED_FORMULAS
+INDEX_NAME = re.compile(r"index|idx|row", re.IGNORECASE)  # also of a price index, or the row of a seat
 ID_NAME = re.compile(
-    r"(?i:(.*[\W_])?(id|uid|uuid)([\W_].*)?|index|idx|row.?(names?|id|num(ber)?)?|(serial|sample code).?(no\.?|number))"
+    r"(?i:(.*[\W_])?(id|uid|uuid)([\W_].*)?|row.?(names?|id|num(ber)?)|(serial|sample code).?(no\.?|number))"
     r"|.*[a-z](Id|ID)|\.\.\.\d+|Unnamed: [\d.]+"
 )
 LEAST_ROWS = 5  # fewer may count up by chance
@@ -91,7 +92,7 @@ def read_column(
         reading: The kind of its values. As "texts", only an empty cell is missing.
         decimal: The decimal sign: auto, comma or point.
         suffix: A text to remove from the end of each cell.
-        keeps_failures: Among texts, take a spreadsheet's #N/A for a category, with a warning.
+        keeps_failures: Among texts, take a spreadsheet's #N/A for a category, with a doubt.
         letter_case: The spellings that are one category, unless the reading is "texts".
 
     Raises:
@@ -120,7 +121,7 @@ def read_column(
     wrong = [cell for cell, value in present.items() if not abs(value) <= LARGEST]
     if reading == "classes" and not wrong:
         _check_decimal_sign(tables, name, decimal, suffix)
-        return _classes_of_numbers(name, cells, present, {*cells[: len(tables[0])]})
+        return _classes_of_numbers(name, cells, present, {*cells[: len(tables[0])]}, letter_case)
     mostly_numbers = sum(counts[cell] for cell in numeric) > sum(counts[cell] for cell in present) / 2
     if reading == "numbers" or (reading == "auto" and mostly_numbers):
         _check_decimal_sign(tables, name, decimal, suffix)
@@ -130,13 +131,18 @@ def read_column(
         return _checked_for_thousands(tables, Values(name, numbers), decimal)
 
     failures = [cell for cell in counts if keeps_failures and cell.lower() in FAILED_FORMULAS]
-    if failures:
-        remedy = "if it is missing, say task.missing=fill or drop"
-        warnings.warn(f"{name}: got {failures[0]!r}, which becomes a category; {remedy}", stacklevel=2)
-    if reading == "auto":
-        _warn_of_amounts(name, present)
     composed = {cell: _composed(cell) for cell in (*present, *failures)}
-    return _categories_of_texts(name, cells, composed, len(tables[0]), letter_case)
+    values = _categories_of_texts(name, cells, composed, len(tables[0]), letter_case)
+    doubts = [*values.doubts]
+    if failures:
+        found = cell_at(tables, name, cells.index(failures[0]))[1]
+        doubts.append(
+            Need(f"{found}, which may be missing (if it is a category, see task.categories)", {"missing": "fill"})
+        )
+    if reading == "auto" and (amounts := _amounts(present)):
+        found = f"got {amounts} in column {name!r}, each of which becomes a category (write amounts as plain numbers)"
+        doubts.append(Need(found, {"categories": (name,)}))
+    return replace(values, doubts=tuple(doubts))
 
 
 def cell_at(tables: Sequence[Cells], name: str, row: int) -> tuple[str, str]:
@@ -172,20 +178,38 @@ def is_sum(cells: Array) -> bool:
     return math.isclose(cells[-1], others.sum(), rel_tol=1e-3)
 
 
-def is_id(values: Values, rows: int) -> bool:
-    """True if a column seems to tell the first `rows` rows apart, not to describe them."""
+def is_id(values: Values, rows: int, by_label: bool) -> bool:
+    """True if a column tells the first `rows` rows apart, and its name says so or the rows are sorted `by_label`."""
     cells = values.cells[:rows]
     if rows < LEAST_ROWS or (cells % 1 > 0).any():
         return False
-    if values.texts is None:
-        steps = np.diff(cells)
-        # Deleted rows leave gaps. R calls saved row numbers X.
-        largest = math.inf if rows > FEW_VALUES or values.name == "X" else 1
-        if any(((some > 0) & (some <= largest)).all() for some in (steps, -steps)):
-            return True
-    elif rows > FEW_VALUES and len(np.unique(cells)) == rows:
+    different = len(np.unique(cells))
+    if ID_NAME.fullmatch(values.name) and different > max(FEW_VALUES, rows / 2):
         return True
-    return bool(ID_NAME.fullmatch(values.name)) and len(np.unique(cells)) > rows / 2
+    if different < rows:
+        return False
+    if ID_NAME.fullmatch(values.name) or INDEX_NAME.fullmatch(values.name):
+        return True
+    if not by_label:
+        return False
+    if values.texts is not None:
+        return rows > FEW_VALUES
+    steps = np.diff(cells)
+    # Deleted rows leave gaps. R calls saved row numbers X.
+    largest = math.inf if rows > FEW_VALUES or values.name == "X" else 1
+    return any(((some > 0) & (some <= largest)).all() for some in (steps, -steps))
+
+
+def is_sorted(label: Values, rows: int) -> bool:
+    """True if the labels of the first `rows` rows rise or fall, or if each class has one block of rows."""
+    cells = label.cells[:rows]
+    cells = cells[~np.isnan(cells)]
+    steps = np.diff(cells)
+    if not steps.any():
+        return False
+    if label.texts is None:
+        return bool((steps >= 0).all() or (steps <= 0).all())
+    return int(np.count_nonzero(steps)) == len(np.unique(cells)) - 1
 
 
 def with_points(text: str, decimal: str) -> str:
@@ -277,7 +301,9 @@ def _categories_of_texts(
     return replace(values, notes=(spellings.note,))
 
 
-def _classes_of_numbers(name: str, cells: Sequence[str], numbers: Mapping[str, float], trained: set[str]) -> Values:
+def _classes_of_numbers(
+    name: str, cells: Sequence[str], numbers: Mapping[str, float], trained: set[str], letter_case: LetterCase
+) -> Values:
     """Make categories of numbers, in their order.
 
     1 and 1.0 are one. The codes 250.1 and 250.10 are two if both are among the cells of the training file, `trained`:
@@ -290,23 +316,26 @@ def _classes_of_numbers(name: str, cells: Sequence[str], numbers: Mapping[str, f
         spellings.setdefault(exact[cell], []).append(cell)
     apart = {value for value, some in spellings.items() if numbers[some[0]] % 1 and len(trained.intersection(some)) > 1}
     called = {cell: cell if value in apart else some[0] for value, some in spellings.items() for cell in some}
-    if twice := spellings[min(apart)] if apart else next((some for some in spellings.values() if len(some) > 1), None):
-        by_text = as_overrides({"categories": (name,)})
-        taken = "counted apart: write them alike if they" if apart else f"one value: say {by_text} unless they"
-        warnings.warn(f"{name}: got {twice[0]!r} and {twice[1]!r}, which are {taken} mean the same", stacklevel=2)
-    return _categories(name, cells, called, [*dict.fromkeys(called.values())])
-
-
-def _warn_of_amounts(name: str, cells: Mapping[str, float]) -> None:
-    """Warn if the different cells of a column of text, given with their numbers, seem to be amounts."""
-    numbers = [cell for cell, value in cells.items() if math.isfinite(value)]
-    if numbers:
-        given = (
-            f"numbers such as {numbers[0]!r} among texts such as {min(cells.keys() - {*numbers}, default='')[:40]!r}"
+    values = _categories(name, cells, called, [*dict.fromkeys(called.values())])
+    if apart and letter_case != "keep":
+        one, other = spellings[min(apart)][:2]
+        found = (
+            f"got {one!r} and {other!r} in column {name!r}, which are counted apart (write them alike if they are one)"
         )
-    elif len(cells) > FEW_VALUES and all(map(AMOUNT.match, cells)):
-        given = f"{len(cells)} different texts such as {next(iter(cells))[:40]!r}"
-    else:
-        return
-    remedy = f"write amounts and dates as plain numbers, or say {as_overrides({'categories': (name,)})}"
-    warnings.warn(f"{name}: got {given}, each of which becomes a category; {remedy}", stacklevel=2)
+        values = replace(values, doubts=(Need(found, {"categories": (name,)}),))
+    if cell := next((cell for cell, text in called.items() if cell != text), None):
+        values = replace(values, notes=(f"{cell[:40]!r} is {called[cell][:40]!r} in column {name[:40]!r}",))
+    return values
+
+
+def _amounts(cells: Mapping[str, float]) -> str:
+    """Describe the different cells of a column of text, given with their numbers, if they seem to be amounts."""
+    numbers = [cell for cell, value in cells.items() if math.isfinite(value)]
+    texts = cells.keys() - {*numbers}
+    are_characters = len(texts) > 1 and all(len(cell) == 1 and cell.isalnum() for cell in cells)
+    if numbers and not are_characters:
+        return f"numbers such as {numbers[0]!r} among texts such as {min(texts, default='')[:40]!r}"
+    are_bins = sum(bool(RANGE.fullmatch(cell)) for cell in cells) > len(cells) / 2
+    if len(cells) > FEW_VALUES and all(map(AMOUNT.match, cells)) and not are_bins:
+        return f"{len(cells)} different texts such as {next(iter(cells))[:40]!r}"
+    return ""

@@ -25,17 +25,20 @@ from dsgd.data.files.table_columns import (
     Values,
     cell_at,
     is_id,
+    is_sorted,
     is_sum,
     missing_marks,
     read_column,
 )
-from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns
+from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns, number
 from dsgd.data.partition import IndexLists, ListedRows
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
+from topologies.node_names import sorted_names
 
 MOST_VALUES = 100  # of a column of text; one with more is a name or a remark
 MOST_CATEGORIES = 1000  # of a column that `categories` names
+OWNERS_BY_NUMBER = "owners sorted with their numbers by value"  # the note, if the order of their texts is another
 
 
 class Settings(Protocol):
@@ -69,6 +72,8 @@ class Settings(Protocol):
     def separator(self) -> str: ...
     @property
     def letter_case(self) -> LetterCase: ...
+    @property
+    def totals(self) -> str: ...
 
 
 @dataclass(frozen=True, eq=False, init=False)
@@ -137,14 +142,30 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         Unreadable: The tables need other settings.
         InputError: No setting helps.
     """
-    first = tables[0]
-    categories = {first.name(str(name)) for name in spec.categories}
+    categories = {tables[0].name(str(name)) for name in spec.categories}
     inputs, label, owner = _columns(spec, tables, categories)
+    totals = _rows_of_totals(tables, [*inputs, label]) if label and spec.totals != "keep" else {}
+    notes = [note for table in tables for note in table.notes]
+    if totals and spec.totals == "drop":
+        # The columns are read again, since the sums may have changed their kind.
+        tables = [table.without_last_row() if k in totals else table for k, table in enumerate(tables)]
+        inputs, label, owner = _columns(spec, tables, categories)
+        notes.append(f"{_counted(len(totals), 'row', 'of totals')} dropped")
+        totals = {}
+    first = tables[0]
+    used = [column for column in (label, owner, *inputs) if column]
+    doubts = [*first.doubts, *(doubt for column in used for doubt in column.doubts)]
+    notes += [note for column in used for note in column.notes]
 
     required = [column for column in (label, owner, *(inputs if spec.missing == "drop" else ())) if column]
     complete = np.ones(sum(map(len, tables)), bool)
     for column in required:
         complete &= ~np.isnan(column.cells)
+    for row, need in totals.values():
+        if spec.missing == "refuse" and any(np.isnan(column.cells[row]) for column in used):
+            raise Unreadable(need)
+        if complete[row]:
+            doubts.append(need)
     kept = np.flatnonzero(complete)
     count = int(complete[: len(first)].sum())
     if not count or (len(tables) > 1 and count == len(kept)):
@@ -154,24 +175,27 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     owners, sites = None, list[str]()
     if owner:
         owners, sites = _numbered(owner, kept)
+        are_numbers = owner.name not in categories and all(np.isfinite(number(site)) for site in sites)
+        if not are_numbers and (in_order := sorted_names(sites)) != sites:
+            places = {site: k for k, site in enumerate(in_order)}
+            owners, sites = np.array([places[site] for site in sites])[owners], in_order
+            notes.append(OWNERS_BY_NUMBER)
     trained, tested = _split(spec, tables, count, len(kept), owners)
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":
         _check_complete(tables, inputs, required)
 
-    used = [column for column in (label, owner, *inputs) if column]
-    doubts = [doubt for column in used for doubt in column.doubts]
-    ids = [column.name for column in inputs if not spec.x and is_id(column, len(first))]
-    if 0 < len(ids := [name for name in ids if name not in categories]) < len(inputs):
+    by_label = label is not None and is_sorted(label, len(first))
+    unlisted = [column for column in inputs if not spec.x and column.name not in categories]
+    ids = [column.name for column in unlisted if is_id(column, len(first), by_label)]
+    if 0 < len(ids) < len(inputs):
         given = f"{listed([*map(repr, ids)])} as input, which looks like an id and can give away the label"
-        doubts.append(Need(f"got {given}", {"without": tuple(ids)}, stops=False))
+        doubts.append(Need(f"got {given} (to keep it, list the inputs in task.x)", {"without": tuple(ids)}))
     if label is None:
         return None, doubts
 
-    _warn_of_totals(tables, [*inputs, label], complete)
-    notes = [f"labels from column {label.name[:40]!r}", _counted(len(complete) - len(kept), "row", "dropped")]
+    notes = [f"labels from column {label.name[:40]!r}", *notes, _counted(len(complete) - len(kept), "row", "dropped")]
     notes.append(_counted(sum(int(np.isnan(column.cells[kept]).sum()) for column in inputs), "cell", "filled"))
-    notes += [note for column in used for note in column.notes]
     y, names = (label.cells[kept], []) if label.texts is None else _numbered(label, kept)
     label_scale = Scale()
     if spec.standardise_labels:
@@ -189,7 +213,7 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
     beside = FileColumns.of(tables, spec.letter_case, categories)
     whole = replace(whole, columns=Columns(beside, kept, owner_names=tuple(sites)))
-    del inputs, required, used, blocks  # each is as large as the examples, which are now copied
+    del inputs, required, used, unlisted, blocks  # each is as large as the examples, which are now copied
     data = assembled(
         whole.subset(trained),
         whole.subset(tested),
@@ -251,9 +275,9 @@ def _labels(spec: Settings, tables: Sequence[Cells], name: str, by_text: bool) -
     if spec.labels == "auto" and values.texts is None:
         given = f"{len(different)} different numbers in column {name!r}"
         if kind_of(present, "auto") == "numbers":
-            if len(different) <= min(FEW_VALUES, len(present) / 3):
-                remedy = "say task.labels=classes if they are codes, else task.labels=numbers"
-                warnings.warn(f"labels: got only {given}, which make a regression; {remedy}", stacklevel=2)
+            if len(different) <= min(FEW_VALUES, len(present) / 3) and not spec.standardise_labels:
+                found = f"got only {given}, which make a regression (if they are codes, task.labels=classes)"
+                values = replace(values, doubts=(Need(found, {"labels": "numbers"}),))
         elif len(different) > min(MOST_VALUES, len(present) / 3) or (different % 1).any():
             found = f"got auto for {given}, which may be a regression (if not, task.labels=classes)"
             raise Unreadable(Need(found, {"labels": "numbers"}, knob="labels"))
@@ -350,15 +374,22 @@ def _check_complete(tables: Sequence[Cells], inputs: Sequence[Values], required:
         raise Unreadable(*needs)
 
 
-def _warn_of_totals(tables: Sequence[Cells], columns: Sequence[Values], complete: Array) -> None:
-    """Warn of a table's last row if it is kept, and at least half of its numbers are the sums of their columns."""
-    end = 0
-    for table in tables:
+def _rows_of_totals(tables: Sequence[Cells], columns: Sequence[Values]) -> dict[int, tuple[int, Need]]:
+    """Find the last rows of which at least half the numbers are the sums of their columns.
+
+    Returns:
+        By the index of each such table: the row, counted through all tables, and the finding.
+    """
+    totals, end = {}, 0
+    for k, table in enumerate(tables):
         start, end = end, end + len(table)
         numbers = [one.cells[start:end] for one in columns if one.texts is None and abs(one.cells[end - 1]) > 0]
-        if complete[end - 1] and numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
-            found = f"{table.place(len(table) - 1)}: got the sums of the columns, which become an example"
-            warnings.warn(f"{table.file}: {found}; delete the row if it is a total", stacklevel=2)
+        if numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
+            found = (
+                f"{table.place(len(table) - 1)}: got the sums of the columns (if they are an example, task.totals=keep)"
+            )
+            totals[k] = end - 1, Need(f"{table.file}: {found}" if k else found, {"totals": "drop"})
+    return totals
 
 
 def _fit_column(spec: Settings, column: Values, trained: Array, verbatim: bool) -> InputColumn:

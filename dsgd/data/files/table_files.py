@@ -6,7 +6,6 @@ import gzip
 import io
 import math
 import re
-import warnings
 import zlib
 from array import array
 from collections import Counter
@@ -16,14 +15,15 @@ from functools import cached_property
 from importlib import import_module
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
-from dsgd.data.columns import Array
+from dsgd.data.columns import Array, Columns
 from dsgd.data.conversion.spellings import LetterCase, Spellings, spellings_of
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, listed
+from dsgd.data.files.table_title import NUMERIC, TITLED, fits, is_sparse, title_of, width_of
 from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of
@@ -34,6 +34,8 @@ LIBSVM = re.compile(r"[-+]?[\d.,]+(\s+(qid|\d+):[-+\d.eE]+)+\s*(#.*)?")
 SEPARATORS = {"auto": "\t;,|", "spaces": " ", "tab": "\t", "comma": ",", "semicolon": ";"}
 NUMBERS_IN_A_CELL = re.compile(r"[-+.\d?][-+.\deE]*( +[-+.\d?][-+.\deE]*){2,}")
 CELLS_AT_ONCE = 200_000
+
+Header = bool | Literal["names"]
 
 
 @dataclass(frozen=True)
@@ -48,6 +50,8 @@ class Cells:
         separator: The sign between the cells; empty for parquet.
         named: False if the columns have numbers instead of names.
         vectors: The columns of a parquet file whose cells are lists or records.
+        notes: The words for the data line on the lines that were skipped.
+        doubts: The reasons why the user may mean other rows.
     """
 
     file: str
@@ -56,6 +60,8 @@ class Cells:
     separator: str = ""
     named: bool = True
     vectors: frozenset[str] = frozenset()
+    notes: tuple[str, ...] = ()
+    doubts: tuple[Need, ...] = ()
 
     def __len__(self) -> int:
         return len(self.lines)
@@ -63,6 +69,11 @@ class Cells:
     def place(self, row: int) -> str:
         """Return the place of a row in the file, for messages."""
         return f"{'line' if self.separator else 'row'} {self.lines[row]}"
+
+    def without_last_row(self) -> Cells:
+        """Return the other rows."""
+        columns = {name: text.rpartition("\n")[0] for name, text in self.columns.items()}
+        return replace(self, columns=columns, lines=self.lines[:-1])
 
     def find(self, wanted: str) -> str | None:
         """Return the name of a column, given in any letter case, or by a number from the end; None if there is none."""
@@ -144,6 +155,14 @@ class FileColumns(Mapping[str, Array]):
         return len(self.tables[0].columns)
 
 
+def column_spellings(columns: Columns, name: str | None) -> Spellings:
+    """Return the spellings in a column beside the examples; none unless a table has that column."""
+    source = columns.source
+    if name is None or not isinstance(source, FileColumns) or source.tables[0].find(name) is None:
+        return Spellings({})
+    return source.spellings(name)
+
+
 def number(cell: str) -> float:
     """Return the number in a cell, NaN if there is none."""
     try:
@@ -153,15 +172,21 @@ def number(cell: str) -> float:
 
 
 def read_cells(
-    file: str, label: str, *, header: bool = True, skip: int = 0, separator: str = "auto", of_test: bool = False
+    file: str,
+    wanted: Sequence[str],
+    *,
+    header: Header = True,
+    skip: int | None = None,
+    separator: str = "auto",
+    of_test: bool = False,
 ) -> Cells:
     """Read a table.
 
     Args:
         file: A parquet file, or text that may be compressed by gzip.
-        label: The column to predict, which helps to tell a row of names from an example.
-        header: False if the first row of a text is an example.
-        skip: The lines of a text that stand above the table.
+        wanted: The column to predict, then any others that are known. They help to find the row of names.
+        header: False if the first row of a text is an example; "names" if it has names, however they look.
+        skip: The lines of a text that stand above the table; None for those that can only be a title.
         separator: A key of `SEPARATORS`.
         of_test: True for the table of test examples, which has its own setting for `skip`.
 
@@ -178,8 +203,8 @@ def read_cells(
         raise InputError(f"{file}: got a {path.suffix} file; expected CSV or parquet: save or unpack it as CSV")
     try:
         if path.suffix.lower() in (".parquet", ".pq"):
-            return _of_parquet(file, header)
-        return _of_text(file, label, header, skip, SEPARATORS[separator], of_test)
+            return _of_parquet(file, bool(header))
+        return _of_text(file, wanted, header, skip, SEPARATORS[separator], of_test)
     except Unreadable:
         raise
     except UnicodeDecodeError:
@@ -208,21 +233,41 @@ def _rows(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iter
     return rows_of(lines, separator, checked=checked)
 
 
-def _of_text(file: str, label: str, header: bool, skip: int, separators: str, of_test: bool) -> Cells:
-    top = [*islice(_lines(file, skip), skip + SAMPLE)]
+def _of_text(
+    file: str, wanted: Sequence[str], header: Header, skip: int | None, separators: str, of_test: bool
+) -> Cells:
+    skipped = skip or 0
+    top = [*islice(_lines(file, skipped), skipped + SAMPLE)]
     separator = max(separators, key=lambda each: len(next(_rows(top, each, checked=False), (0, ()))[1]))
-    rows = _rows(_lines(file, skip), separator)
+    rows = _rows(_lines(file, skipped), separator)
     first, names = next(rows, (0, []))
     sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
-    width = max((k + 1 for k, name in enumerate(names) if name or not header), default=0)
-    if width < 2 or any(len(row) < width or any(row[width:]) for _, row in sample):
-        _check_above(top, file, separators, of_test)
+    width = width_of(names, bool(header))
+
+    known = {name.strip().casefold() for name in wanted if header and not NUMERIC.fullmatch(name)}
+    lacks_names = bool(known) and known.isdisjoint(map(str.casefold, names))
+    is_unusable = width < 2 or lacks_names or not all(fits(row, width) for _, row in sample)
+    if is_unusable:
+        _check_libsvm(top)
+    if is_unusable or (not header and is_sparse(names, width)):
+        title = title_of(([*_rows(top, each, checked=False)] for each in separators), known, bool(header))
+        if title and title.is_certain and skip is None:
+            table = _of_text(file, wanted, header, title.skip, separators, of_test)
+            text = top[title.line - 1].strip(f"{separators} ")[:40]
+            note = f"{TITLED} above line {title.skip + 1}{' of the test file' * of_test}: {text!r}"
+            return replace(table, notes=(note,))
+        if title and is_unusable:
+            found = f"line {title.line}: got {top[title.line - 1][:30]!r}, which may be a title above the table"
+            raise Unreadable(
+                Need(f"{file}: {found}" if of_test else found, {"test_skip" if of_test else "skip": title.skip})
+            )
     if separators == SEPARATORS["auto"] and (width < 2 or separator == "\t"):
         _check_spaces(top, width, [row for _, row in sample])
+    doubts: tuple[Need, ...] = ()
     if not header:
         sample.insert(0, (first, names))
-    elif width > 1 and not of_test:
-        _check_names(file, first, names, [row for _, row in sample], label)
+    elif width > 1 and not of_test and header != "names":
+        doubts = _doubts_of_names(first, names, [row for _, row in sample], wanted[0])
     if not sample or not names:
         raise InputError("got no examples; expected a row of names, and one for each example")
 
@@ -231,10 +276,10 @@ def _of_text(file: str, label: str, header: bool, skip: int, separators: str, of
     numbered = chain(sample, rows)
     while some := [*islice(numbered, max(1, CELLS_AT_ONCE // width))]:
         for line, row in some:
-            if len(row) < width or any(row[width:]) or width < 2:
-                wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
+            if not fits(row, width) or width < 2:
+                cells_wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
                 between = "commas, semicolons or tabs" if len(separators) > 1 else "the signs that task.separator names"
-                raise InputError(f"line {line}: got {len(row)} cells; expected {wanted}, between {between}")
+                raise InputError(f"line {line}: got {len(row)} cells; expected {cells_wanted}, between {between}")
             if header and row == names:
                 raise InputError(f"line {line}: got the columns' names again; expected an example")
             lines.append(line)
@@ -242,7 +287,7 @@ def _of_text(file: str, label: str, header: bool, skip: int, separators: str, of
             piece.append("\n".join(cells))
     texts = ["\n".join(pieces.pop()) for _ in range(width)][::-1]
     if header:
-        return Cells(file, _by_name(names, texts), lines, separator)
+        return Cells(file, _by_name(names, texts), lines, separator, doubts=doubts)
     while not texts[-1].strip():  # a separator at the end of each line
         texts.pop()
     return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False)
@@ -258,23 +303,11 @@ def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:
     return columns
 
 
-def _check_above(top: Sequence[str], file: str, separators: str, of_test: bool) -> None:
-    """Raise an error if the first lines are in LIBSVM's format, or if a table begins below them."""
+def _check_libsvm(top: Sequence[str]) -> None:
+    """Raise InputError if the first lines are in LIBSVM's format."""
     written = [line.strip() for line in top if line.strip()]
     if sum(bool(LIBSVM.fullmatch(line)) for line in written) > len(written) / 2:
         raise InputError("got lines of a label and pairs INDEX:VALUE; expected a table, or task=libsvm for this format")
-    counted = (
-        [(line, sum(map(bool, row))) for line, row in _rows(top, separator, checked=False)] for separator in separators
-    )
-    widths = max(counted, key=lambda rows: sum(width - 1 for _, width in rows))
-    usual = Counter(width for _, width in widths).most_common(1)[0][0] if widths else 0
-    start = next((line for line, width in widths if width > max(1, usual / 2)), 0)
-    if usual > 1 and start > widths[0][0]:
-        line = widths[0][0]
-        found = f"line {line}: got {top[line - 1][:30]!r} above the table"
-        raise Unreadable(
-            Need(f"{file}: {found}" if of_test else found, {"test_skip" if of_test else "skip": start - 1})
-        )
 
 
 def _check_spaces(top: Sequence[str], width: int, rows: Sequence[Sequence[str]]) -> None:
@@ -289,10 +322,10 @@ def _check_spaces(top: Sequence[str], width: int, rows: Sequence[Sequence[str]])
         raise Unreadable(Need(f"got {usual} columns between spaces{other}", {"separator": "spaces"}))
 
 
-def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], label: str) -> None:
-    """Refuse a first row that looks like an example and cannot be the names. Warn if it can."""
+def _doubts_of_names(line: int, names: list[str], rows: list[list[str]], label: str) -> tuple[Need, ...]:
+    """Doubt a first row that looks like an example. Raise Unreadable if it cannot be the names."""
     if not rows or names == [*map(str, range(len(names)))]:  # pandas calls nameless columns so
-        return
+        return ()
 
     def is_number(cell: str) -> bool:
         return not math.isnan(number(cell.replace(",", ".")))
@@ -305,15 +338,13 @@ def _check_names(file: str, line: int, names: list[str], rows: list[list[str]], 
         if not all(map(is_number, cells)):
             recurs[name] = name in cells or (is_number(name) and any(map(is_number, cells)))
         elif not is_number(name):
-            return
+            return ()
     if sum(recurs.values()) < len(recurs) / 2 or not recurs.get(label, True):
-        return
+        return ()
     found = f"line {line}: got {', '.join(names[:4])[:40]}, which looks like an example, not names"
     if label in names and len({*names}) == len(names):
-        remedy = f"task.header=false task.y={names.index(label)}"
-        warnings.warn(f"{file}: {found}; it is not trained on, unless you say {remedy}", stacklevel=2)
-    else:
-        raise Unreadable(Need(found, {"header": False}))
+        return (Need(f"{found} (if it has names, task.header=names)", {"header": False, "y": names.index(label)}),)
+    raise Unreadable(Need(found, {"header": False}))
 
 
 def _of_parquet(file: str, header: bool) -> Cells:

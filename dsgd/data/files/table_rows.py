@@ -35,7 +35,7 @@ def table_inputs(encoding: Encoding, rows: Path | Mapping[str, Sequence[Any]], d
             raise bad_value("options", key, f"one of {', '.join(OPTIONS)}")
         if value not in OPTIONS[key]:
             raise bad_value(key, value, f"a value that task.{key} accepts")
-    skip = int(options.pop("skip", 0))
+    skip = int(options.pop("skip")) if "skip" in options else None
     layout = replace(encoding.layout, **options)
     if isinstance(rows, Path) and rows.suffix.lower() in (".parquet", ".pq"):
         layout = replace(layout, decimal=options.get("decimal", "auto"))  # its numbers have no decimal comma
@@ -56,9 +56,9 @@ def table_inputs(encoding: Encoding, rows: Path | Mapping[str, Sequence[Any]], d
     return np.concatenate(blocks, axis=1, dtype=dtype)
 
 
-def _file_cells(path: Path, layout: TableLayout, skip: int) -> Cells:
-    file = str(path)
-    table = read_cells(file, layout.label, header=layout.header, skip=skip, separator=layout.separator, of_test=True)
+def _file_cells(path: Path, layout: TableLayout, skip: int | None) -> Cells:
+    file, wanted = str(path), (layout.label, *layout.names)
+    table = read_cells(file, wanted, header=layout.header, skip=skip, separator=layout.separator, of_test=True)
     if table.named:
         return table
     names = names_by_position(layout, len(table.columns))

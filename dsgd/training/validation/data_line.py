@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dsgd.data.groups import column_of
 from dsgd.data.overview import overview
 from dsgd.training.validation.fit import sampler_of
 from topologies.arguments import about
@@ -20,7 +21,7 @@ def data_line(run: Run) -> str:
     """Return rows, inputs, classes and shares of a run. Its data set is in memory already, or stays there."""
     with about("task"):
         data = run.task.data.load()
-    return overview(data, sampler_of(run, data).shards)
+    return overview(data, sampler_of(run, data).shards, column_of(run.task.partition))
 
 
 def data_lines(runs: Iterable[Run]) -> list[str]:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dsgd.data.files.table_advice import refusal, spelling_need
+from dsgd.data.files.table_files import column_spellings
+from dsgd.data.groups import column_of
 from dsgd.errors import InputError
 from dsgd.training.provenance.fingerprint import data_sources
 
@@ -16,3 +19,8 @@ def refuse_doubts(run: Run) -> None:
     for source in data_sources(run):
         if doubts := source.load().description.doubts:
             raise InputError("; ".join(dict.fromkeys(doubts)))
+    # A reader cannot know that the partition reads a column that is no input.
+    if column := column_of(run.task.partition):
+        doubt = column_spellings(run.task.data.load().train.columns, column).doubt
+        if doubt:
+            raise refusal("task.partition.by", [spelling_need(doubt)], {})

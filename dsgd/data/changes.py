@@ -13,7 +13,7 @@ from topologies.formats.files import version
 
 IN_ARCHIVE = re.compile(r"(.*\.npz):(.+)", re.IGNORECASE)
 
-Versions = tuple[tuple[Path, tuple[int, int] | None], ...]
+Versions = tuple[object, ...]
 
 
 def file_and_member(text: str) -> tuple[str, str | None]:
@@ -32,8 +32,19 @@ def files_of(source: object) -> list[str]:
 
 
 def versions_of(source: object) -> Versions:
-    """Return path, time and size of a data set's files. In the key of a cache, they keep it from going stale."""
-    return tuple((Path(file).absolute(), version(Path(file))) for file in files_of(source))
+    """Return what decides a data set beside its parameters. In the key of a cache, that keeps it from going stale.
+
+    These are path, time and size of its files, and the methods `load` that a warm start has given to its sources.
+    """
+    files = [(Path(file).absolute(), version(Path(file))) for file in files_of(source)]
+    return (*files, *_given_loads(source))
+
+
+def _given_loads(source: object) -> list[object]:
+    if not is_dataclass(source) or not hasattr(source, "load"):
+        return []
+    inside = [load for f in fields(source) for load in _given_loads(getattr(source, f.name))]
+    return [getattr(source, "__dict__", {}).get("load"), *inside]
 
 
 @dataclass(eq=False)

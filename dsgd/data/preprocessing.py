@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -158,6 +158,13 @@ def preprocessing_of(data: DataSet, dtype: str) -> Preprocessing:
         if encoding.source_classes:
             classes = [classes[k] for k in encoding.source_classes]
     return Preprocessing(data.train.shape, dtype, targets, classes, NO_ENCODING if is_text else encoding)
+
+
+def preprocessing_in(record: Mapping[str, Any]) -> Preprocessing:
+    """Invert `dataclasses.asdict`, and ignore other keys. Raise KeyError or TypeError for a damaged record."""
+    values = {f.name: record[f.name] for f in fields(Preprocessing)}
+    values["encoding"] = Encoding.from_json(values["encoding"])
+    return Preprocessing(**values)
 
 
 def _by_column(rows: Any, encoding: Encoding) -> dict[str, list[Any]]:

@@ -10,7 +10,7 @@ from dsgd.storage.checkpoint_files import STATE, TENSORS, is_checkpoint_file
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.inputs import FOLDER, Names, copy_into, copy_of, is_large
 from dsgd.storage.manifest import MANIFEST, Damaged, file_digest
-from dsgd.storage.model_record import MODEL_RECORD, write_model_record
+from dsgd.storage.model_record import MODEL_RECORD, PREPROCESSING, write_model_record
 
 INPUT_HASHES = "inputs.json"
 
@@ -41,15 +41,21 @@ def _with_checkpoint_descriptions(names: Names) -> Names:
 
 
 def _copy_model_records(folder: Path, names: Names) -> list[Path]:
-    """Put its model record beside each copy of a run's replicas, and return the new files."""
+    """Put its model record and its preprocessing beside each copy of a run's replicas, and return the new files."""
     from dsgd.storage.weight_files import folder_of, record_beside  # loads NumPy, which listing runs does not need
 
     written = []
     for file, name in names.items():
         target = folder_of(copy_of(folder, name))
-        if target and not is_large(file) and (record := record_beside(Path(file))):
+        source = folder_of(Path(file))
+        if not (source and target) or is_large(file):
+            continue
+        if record := record_beside(Path(file)):
             write_model_record(target, record)
             written.append(target / MODEL_RECORD)
+        if (source / PREPROCESSING).is_file():
+            write_atomically(target / PREPROCESSING, (source / PREPROCESSING).read_text(encoding="utf-8"))
+            written.append(target / PREPROCESSING)
     return written
 
 

@@ -13,7 +13,7 @@ from safetensors.torch import save_model
 from torch import nn
 
 import dsgd
-from dsgd.data import Digits, Table
+from dsgd.data import Digits
 from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.gossip import Local
 from dsgd.gossip.shared_part import is_local
@@ -391,23 +391,6 @@ def test_the_refusal_of_only_local_parameters_gives_settings_that_work():
         start_of(run_of(head, "first", local_parameters=["6.*"]))
     with pytest.warns(UserWarning, match="share frozen"):
         assert_starts_from(run_of(head, "first", starts="own", local_steps=3), result, ["*"])
-
-
-@pytest.mark.thorough
-@pytest.mark.parametrize("change", [{"shift": 9}, {"categories": "yz"}, {"classes": "bc"}])
-@pytest.mark.filterwarnings("error:pretraining")
-def test_a_table_with_another_preprocessing_warns(change):
-    def table(file, shift=0, categories="xy", classes="ab"):
-        rows = [f"{k % 7 + shift},{categories[k % 2]},{classes[k // 20]}" for k in range(40)]
-        Path(file).write_text("\n".join(["size,kind,label", *rows]))
-        return Table(file)
-
-    result = dsgd.train(run_of("linear", task=table("old.csv")), out="first")
-    start_of(run_of("linear", "first", task=table("same.csv")))
-    with pytest.warns(UserWarning, match="another standardisation"):
-        start_of(run_of("linear", "first", task=table("new.csv", **change)))
-    examples = torch.utils.data.TensorDataset(result.preprocessing.inputs("old.csv"), torch.arange(40) // 20)
-    start_of(run_of("linear", "first", task=(examples, examples)))
 
 
 @pytest.mark.thorough

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
 
-from dsgd.data.encoding import NO_ENCODING, Encoding
+from dsgd.data.encoding import NO_ENCODING
 from dsgd.data.examples import DataSet
-from dsgd.data.preprocessing import Preprocessing, preprocessing_of
+from dsgd.data.preprocessing import Preprocessing, preprocessing_in, preprocessing_of
 from dsgd.errors import InputError
 from dsgd.storage.files import json_in, write_atomically
 from dsgd.storage.model_record import PREPROCESSING
@@ -34,9 +34,8 @@ def load_preprocessing(folder: Path | None, data_sha256: str, load_run: Callable
     if folder and (path := folder / PREPROCESSING).is_file():
         try:
             record = json_in(path)
-            if record.pop("data_sha256") == data_sha256:  # another run may have replaced the folder
-                record["encoding"] = Encoding.from_json(record["encoding"])
-                return Preprocessing(**record)
+            if record["data_sha256"] == data_sha256:  # another run may have replaced the folder
+                return preprocessing_in(record)
         except KeyError, TypeError, ValueError:
             remedy = "delete it to compute the preprocessing from the training data"
             raise InputError(f"{path}: got a damaged file; expected the one that dsgd wrote: {remedy}") from None

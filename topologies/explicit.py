@@ -67,7 +67,7 @@ class Explicit:
         Args:
             given: A graph, which gets the weights `auto`; or W as an array or sparse matrix (n, n).
 
-        Replicas are numbered in the order of the nodes' names: as numbers if all are whole numbers, else as text.
+        Replicas are numbered in the order of the nodes' names: as text, but with numbers by value.
         The rows of a DataFrame keep their order, and their labels name the nodes.
         """
         annotations, drops_attributes = "", False

@@ -62,15 +62,14 @@ def unmeasured_links(latency: np.ndarray) -> np.ndarray:
 
 
 def warn_of_zeros(latency: np.ndarray, names: Sequence[str], where: str) -> None:
-    """Warn of zero latencies between different nodes, and name the node that has the most."""
+    """Point out zero latencies between different nodes, and name the node that has the most."""
     zero = latency == 0
     if zero.any():
         counts = zero.sum(axis=0) + zero.sum(axis=1)
         node = int(counts.argmax())
-        remedy = "set" if unmeasured_links(latency).any() else "leave these cells empty, and set"
         warn(
             f"latency: got 0 for {zero.sum()} links{where}, {counts[node]} of them at node {shown(names[node])}; they "
-            f"take no time. If 0 means not measured, {remedy} gaps=median"
+            f"take no time. If 0 means not measured, leave these cells empty, and set gaps=median"
         )
 
 

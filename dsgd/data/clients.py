@@ -43,6 +43,16 @@ def shard_names(partition: Partition, data: DataSet) -> tuple[str, ...]:
     return ()
 
 
+def shard_count(partition: Partition, data: DataSet) -> int:
+    """Return the number of clients, also of those without names; 0 if any number of shards is possible."""
+    if isinstance(partition, Iid) and data.train.owners is not None:
+        return int(data.train.owners.max()) + 1
+    if type(partition) is IndexLists:
+        lists = partition._named_lists()[1]
+        return len(lists) if isinstance(lists, list) and all(isinstance(one, list) for one in lists) else 0
+    return len(shard_names(partition, data))
+
+
 def _column_names(partition: ByColumn, data: DataSet) -> tuple[str, ...]:
     known = _COLUMN_NAMES.setdefault(data, {})
     if partition not in known:

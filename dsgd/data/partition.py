@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from inspect import get_annotations
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -16,6 +16,7 @@ import numpy.typing as npt
 from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value, check_least
+from topologies.formats.files import named
 from topologies.formats.texts import read_json
 
 if TYPE_CHECKING:
@@ -292,9 +293,16 @@ class IndexLists:
     The numbers are rows of your data, before any split that dsgd makes. A table's rows begin below the names.
 
     - `file`: a JSON file with a list of lists, or with a list for each client's name
+    - `counts`: the numbers count the `rows` of your data, or the training `examples` that remain after dsgd's splits;
+      `auto` is `rows`, but refuses lists that fit both
     """
 
     file: str
+    counts: Literal["auto", "rows", "examples"] = field(default="auto", kw_only=True, metadata={FIRST_VALUE: "auto"})
+
+    def __post_init__(self) -> None:
+        if self.counts not in ("auto", "rows", "examples"):
+            raise bad_value("counts", self.counts, "auto, rows or examples")
 
     def files(self) -> tuple[Path, ...]:
         """Return the file, which a run's folder keeps."""
@@ -304,7 +312,8 @@ class IndexLists:
         """Return the names in the file, if it has any, and its unchecked lists."""
         if not Path(self.file).is_file():
             raise bad_value("file", self.file, "a JSON file that exists")
-        lists = read_json(Path(self.file))
+        with named(Path(self.file)):
+            lists = read_json(Path(self.file))
         if not isinstance(lists, dict):
             return (), lists
         numbered = all(name.isdecimal() for name in lists)  # a writer that sorts names puts "10" before "2"
@@ -319,9 +328,14 @@ class IndexLists:
         if len(lists) != n:
             raise KnobError("file", f"got {len(lists)} lists in {self.file}; expected {n}, or topology.n={len(lists)}")
         for replica, one in enumerate(lists):
-            if wrong := [index for index in one if type(index) is not int or not 0 <= index < len(y)]:
+            if wrong := [index for index in one if not _is_index(index, len(y))]:
                 raise KnobError("file", f"got {wrong[0]!r} in list {replica}; expected indices from 0 to {len(y) - 1}")
         return tuple(np.sort(np.array(one, np.int64)) for one in lists)
+
+
+def _is_index(number: Any, size: int) -> bool:
+    """Return True for a whole number below `size`, also for 3.0, as an array of floats is written."""
+    return type(number) in (int, float) and 0 <= number < size and number == int(number)
 
 
 @dataclass(frozen=True, eq=False)
@@ -340,20 +354,25 @@ class ListedRows:
 
     def shards(self, y: Labels, n: int, seed: int) -> tuple[Indices, ...]:
         """Return the examples of each list's rows. A row that is tested on, or dropped, is in no share."""
+        if self.lists.counts == "examples":
+            return self.lists.shards(y, n, seed)
         example = np.full(self.in_file, -1)
         example[self.rows] = np.arange(len(self.rows))
         listed = self.lists.shards(example, n, seed)
         return tuple(np.sort(example[some][example[some] >= 0]) for some in listed)
 
     def doubt(self, n: int) -> str:
-        """Return a warning if the n lists seem to count the training examples, and lose rows by that; else empty."""
+        """Return a doubt if the n lists seem to count the training examples, and lose rows by that; else empty."""
+        if self.lists.counts != "auto":
+            return ""
         rows = np.concatenate(self.lists.shards(np.arange(self.in_file), n, 0))
         lost = np.count_nonzero(~np.isin(rows, self.rows))
         if not lost or rows.max() >= len(self.rows):
             return ""
         return (
-            f"{self.lists.file}: got numbers that may count the training examples; they mean the data's rows, and "
-            f"{lost} of those listed are left out, since they are tested on or dropped"
+            f"{self.lists.file}: got numbers that may count the {len(self.rows):,} training examples, or the data's "
+            f"{self.in_file:,} rows, of which {lost} listed ones are tested on or dropped; expected "
+            "task.partition.counts=examples or task.partition.counts=rows"
         )
 
 

@@ -153,8 +153,11 @@ def test_a_restated_option_of_a_torch_optimizer_gives_the_same_run():
     assert run.with_settings(optimizer={"weight_decay": 0.05}).describe() == run.describe()
 
 
-def test_a_kept_partition_that_pools_clients_warns():
+def test_a_kept_partition_that_pools_clients_is_refused():
     client = torch.utils.data.TensorDataset(torch.arange(8.0).view(4, 2), torch.tensor([0, 1, 0, 1]))
     run = dsgd.train(**TINY | {"task": {"partition": "dirichlet"}}, steps=1).run
-    with pytest.warns(UserWarning, match="pools these clients"):
-        run.with_settings(task=dsgd.data.per_replica([client] * 3, client))
+    clients = dsgd.data.per_replica([client] * 3, client)
+    with pytest.raises(ValueError, match=r"partition dirichlet pools; expected dsgd\.Task"):
+        run.with_settings(task=clients)
+    assert run.with_settings(task=dsgd.Task(clients)).task.partition == dsgd.data.Iid()
+    assert run.with_settings(**{"task": clients, "task.partition": "dirichlet"}).task.partition == run.task.partition

@@ -4,8 +4,8 @@ import networkx as nx
 import numpy as np
 import pytest
 
+from tests.helpers.graph_files import named_graph_from_file
 from topologies.formats import edge_lists
-from topologies.formats.files import named_graph_from_file
 
 TRIANGLE = [("a", "b"), ("a", "c"), ("b", "c")]
 
@@ -118,8 +118,7 @@ REFUSED = {
     "late.edgelist": ("a b\nb c\nc d e\n", "line 3: "),
     "half.csv": ("Target,Weight\na,1\nb,1\n", "expected both a source and a target"),
     "header.csv": ("Source,Target\n", "got a header without edges"),
-    "title.csv": ("A report,\nSource,Target\na,b\n", "got 'A report, '"),
-    "accents.csv": ("\u00c5sa,Bo\nBo,Cy\nCy,A\u030asa\n", "in two ways that look alike"),
+    "accents.csv": ("\u00c5 sa,Bo\nBo,Cy\nCy,\u00c5\u00a0sa\n", "in two ways that look alike"),
     "spaces.csv": ("a 1,b\nb,c\nc,a\u00a01\n", "in two ways that look alike"),
     "between.edgelist": ("Ann 1;Bo 2\nBo 2;Cy 3\n", "line 1: .*rename the file to .csv"),
 }

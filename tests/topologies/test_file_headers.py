@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from topologies import Topology
-from topologies.networks import Custom
+from topologies.networks import Custom, network_doubts
 
 ZEROS = "Source,East,North,West\nEast,,80,0\nNorth,80,,0\nWest,0,0,\n"
 CITIES = "Tokyo,Paris,110\nParis,Lima,98\nLima,Tokyo,125\n"
@@ -22,12 +22,16 @@ def speeds(text, n, knob="latency", **settings):
     return getattr(Custom("1 ms", **{knob: "t.csv"}, **settings).speeds(n), knob)
 
 
+def doubts(text, n, **settings):
+    Path("t.csv").write_text(text, encoding="utf-8")
+    return " ".join(network_doubts(Custom("1 ms", latency="t.csv", **settings), n))
+
+
 def graph(name, text):
     Path(name).write_text(text)
     return Topology.from_file(Path(name).resolve())
 
 
-@pytest.mark.filterwarnings("ignore:.*numbers are read in")
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize(
     "header",
@@ -54,8 +58,7 @@ def test_a_rate_unit_in_the_header_wins(layout, header):
 
 @pytest.mark.parametrize("corner", ["Region(s)", "Region (US)"])
 def test_a_word_in_the_corner_is_no_unit(corner):
-    with pytest.warns(UserWarning, match="not read as a unit"):
-        assert speeds(LAYOUTS[0].format(corner), 2, time_unit="ms")[0, 1] == 0.2
+    assert speeds(LAYOUTS[0].format(corner), 2, time_unit="ms")[0, 1] == 0.2
 
 
 @pytest.mark.filterwarnings("ignore:.*(not read as a unit|for one way)")
@@ -74,12 +77,11 @@ def test_places_and_periods_in_the_corner_are_no_units():
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_corner_warns_if_it_overrides_another_unit():
+def test_a_corner_overrides_the_unit_of_bare_numbers():
     assert speeds(LAYOUTS[0].format("LATENCY (MS)"), 2, time_unit="ms")[0, 1] == 0.2
-    with pytest.warns(UserWarning, match="read in us.*not in ms"):
-        speeds(LAYOUTS[0].format("Latency (us)"), 2, time_unit="ms")
-    with pytest.warns(UserWarning, match="'us' is not read as a unit"):
-        speeds(LAYOUTS[0].format("us"), 2, time_unit="ms")
+    assert speeds(LAYOUTS[0].format("Latency (us)"), 2, time_unit="ms")[0, 1] == pytest.approx(2e-4)
+    assert "expected latency (us) if it is the unit" in doubts(LAYOUTS[0].format("us"), 2, time_unit="ms")
+    assert not doubts(LAYOUTS[0].format("latency (us)"), 2, time_unit="ms")
 
 
 @pytest.mark.parametrize("names", ["server,client1,client2,db", "node1,node2,Linkoping,db", "node1,node2,ping-host,db"])
@@ -96,8 +98,10 @@ def test_an_ambiguous_unit_is_blamed_on_the_header():
 
 
 def test_zero_latencies_are_named_or_filled():
-    with pytest.warns(UserWarning, match="4 of them at node West"):
-        assert speeds(ZEROS, 3, time_unit="ms")[0, 2] == 0
+    assert "only zeros for the node West" in doubts(ZEROS, 3, time_unit="ms")
+    assert not doubts(ZEROS.replace(",0", ",1 ns"), 3, time_unit="ms")
+    with pytest.warns(UserWarning, match="got 0 for 2 links"):
+        assert not doubts(ZEROS.replace("80,0", "80,7").replace("West,0", "West,7"), 3, time_unit="ms")
     assert speeds(ZEROS, 3, time_unit="ms", gaps="median")[0, 2] == 0.08
 
 
@@ -105,8 +109,26 @@ def test_a_misspelt_node_is_named():
     text = "ms,Tokyo,Paris,Lima\nTokio,0,110,125\nParis,110,0,98\nLima,125,98,0\n"
     with pytest.raises(ValueError, match=r"Tokio.*Tokyo"):
         speeds(text, 3)
-    with pytest.warns(UserWarning, match=r"Tokio.*Tokyo"):
-        speeds(text, 3, names=("Tokyo", "Paris", "Lima"), gaps="median")
+    assert "no column for Tokio, and a column but no row for Tokyo" in doubts(text, 3, names=("Tokyo", "Paris", "Lima"))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from,to,latency (s)\nLima,Oslo,1\nOSLO,Lima,2\nOslo,Rome,3\nRome,Lima,4\n",
+        "latency (s),Lima,OSLO,Rome\nLima,,1,4\nOslo,2,,3\nRome,4,3,\n",
+    ],
+)
+def test_a_network_file_joins_names_that_differ_in_letter_case(text):
+    assert speeds(text, 3).tolist() == [[0, 1, 4], [2, 0, 3], [4, 3, 0]]
+    assert not doubts(text, 3)
+
+
+def test_single_letters_in_a_network_file_need_a_decision():
+    text = "from,to,latency (s)\na,b,1\nb,A,2\n"
+    assert "network.letter_case=keep" in doubts(text, 3)
+    assert not doubts(text, 3, letter_case="keep")
+    assert speeds(text, 2, letter_case="ignore").tolist() == [[0, 1], [2, 0]]
 
 
 @pytest.mark.parametrize("ends", ["src_region,dst_region", "node1,node2", "Site_A,Site_B", "SENDER,RECEIVER"])

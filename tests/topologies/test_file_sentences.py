@@ -1,29 +1,78 @@
-"""Warnings and refusals of graph files name the cause."""
+"""Spellings and titles in graph files, and refusals that name the cause."""
 
 import pytest
 
-from topologies import Topology
+from topologies import Static, Topology
 from topologies.formats.files import graph_from_file, matrix_from_file
+from topologies.node_names import graph_doubts, graph_summary, sorted_names
 
 MARKET = "%%MatrixMarket matrix coordinate real general\n"
 
 
+def chain(folder, one, other, **knobs):
+    (folder / "g.csv").write_text(f"source,target\n{one},1\n1,2\n2,{other}\n{one},3\n", encoding="utf-8")
+    return Topology.from_file(folder / "g.csv", knobs=knobs)
+
+
+@pytest.mark.parametrize(("one", "other"), [("Berlin", "berlin"), ("Große", "GROSSE"), ("\u00c5sa", "a\u030asa")])
+def test_names_that_differ_in_letter_case_are_one_node(one, other, tmp_path):
+    joined = chain(tmp_path, one, other)
+    assert joined.node_names() == ("1", "2", "3", one)
+    assert sorted(joined.graph_object().edges) == [(0, 1), (0, 3), (1, 3), (2, 3)]
+    assert f"'{one}' and '{other}' are one node" in graph_summary(Static(joined))
+    assert not graph_doubts(Static(joined))
+    assert chain(tmp_path, one, other, letter_case="keep").n == 5
+
+
 @pytest.mark.parametrize(
-    ("one", "other"),
+    ("one", "other"), [("a", "A"), ("New York", "New  York"), ("7", "07"), ("Bo", "Bo."), ("Bo", "\uff22o")]
+)
+def test_other_spellings_need_a_decision(one, other, tmp_path):
+    (doubt,) = graph_doubts(Static(chain(tmp_path, one, other)))
+    assert f"g.csv: got the names '{one}' and '{other}'; expected" in doubt
+    with pytest.raises(ValueError, match="letter_case=keep"):
+        graph_from_file(tmp_path / "g.csv")
+    kept = chain(tmp_path, one, other, letter_case="keep")
+    assert (kept.n, graph_doubts(Static(kept))) == (5, [])
+    assert chain(tmp_path, "a", "A", letter_case="ignore").n == 4
+
+
+@pytest.mark.parametrize(
+    ("name", "title", "body"),
     [
-        ("Berlin", "berlin"),
-        ("New York", "New  York"),
-        ("Große", "GROSSE"),
-        ("7", "07"),
-        ("Bo", "Bo."),
-        ("Bo", "\uff22o"),
+        ("g.csv", "Links of Oslo,,\n,,\n", "source,target,weight\nOslo,Lima,1\nLima,Rome,3\n"),
+        ("g.csv", "Our network\nMay 2024\n\n", "source;target;weight\nOslo;Lima;1\nLima;Rome;3\n"),
+        ("g.csv", '"Links, measured"\n', "Oslo,Lima,1\nLima,Rome,3\n"),
+        ("g.tsv", "Network\t\t\n", "Oslo\tLima\t1\nLima\tRome\t3\n"),
+        ("g.edgelist", "Links between our sites\n", "0 1 1.5\n1 2 3\n"),
     ],
 )
-def test_two_spellings_stay_two_nodes_with_a_warning(one, other, tmp_path):
-    (tmp_path / "g.csv").write_text(f"source,target\n{one},1\n1,2\n2,{other}\n", encoding="utf-8")
-    with pytest.warns(UserWarning, match=f"g.csv: got the names '{one}' and '{other}', which are two nodes") as said:
-        assert Topology.from_file(tmp_path / "g.csv").n == 4
-    assert [warning.filename for warning in said] == [__file__]
+def test_a_title_is_skipped(name, title, body, tmp_path):
+    (tmp_path / name).write_text(title + body)
+    (tmp_path / f"clean-{name}").write_text(body)
+    titled, clean = (Topology.from_file(tmp_path / one, weights="edge_weights") for one in (name, f"clean-{name}"))
+    assert titled.node_names() == clean.node_names()
+    assert titled.matrix().toarray().tolist() == clean.matrix().toarray().tolist()
+    assert "the title" in graph_summary(Static(titled))
+
+
+@pytest.mark.parametrize("first", ["Oslo,", "Oslo Rome", "Oslo;Rome"])
+def test_a_damaged_first_edge_is_no_title(first, tmp_path):
+    (tmp_path / "g.csv").write_text(f"{first}\nOslo,Lima\nLima,Rome\n")
+    with pytest.raises(ValueError, match=r"line \d: got"):
+        graph_from_file(tmp_path / "g.csv")
+
+
+@pytest.mark.filterwarnings("ignore:.*look like rows")
+def test_a_quote_that_takes_rows_into_its_cell_is_refused(tmp_path):
+    (tmp_path / "g.csv").write_text('source,target,note\na,b,"old\nb,c,new"\nc,a,\n')
+    assert "look like rows" in graph_doubts(Static(Topology.from_file(tmp_path / "g.csv")))[0]
+
+
+def test_numbers_in_names_sort_by_value_and_the_rest_as_text():
+    names = ["0.25", "0.5", "10.0.0.2", "10.0.0.10", "Oslo", "c-a", "c1", "c_2", "c_10", "r2h10", "r10h2"]
+    assert sorted_names(names[::-1]) == names
+    assert sorted_names(["3", "-1", "-5"]) == ["-5", "-1", "3"]
 
 
 @pytest.mark.filterwarnings("error")

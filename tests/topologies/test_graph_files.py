@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from scipy.io import mmwrite
 
+from tests.helpers.graph_files import named_graph_from_file
 from topologies import Topology, build_graph, graph_from_file, matrix_from_file
-from topologies.formats.files import named_graph_from_file
 
 
 def write_links(graph, file):
@@ -73,13 +73,15 @@ def test_a_byte_order_mark_is_no_part_of_a_name(tmp_path):
         assert sorted(graph_from_file(tmp_path / name).edges) == [(0, 1)]
 
 
-def test_text_names_are_in_text_order(tmp_path):
+def test_numbers_in_names_are_in_the_order_of_their_values(tmp_path):
     nx.write_graphml(nx.path_graph([f"n{i}" for i in range(12)]), tmp_path / "g.graphml")
     graph, names = named_graph_from_file(tmp_path / "g.graphml")
-    assert names == ("n0", "n1", "n10", "n11", *(f"n{i}" for i in range(2, 10)))
-    assert sorted(graph.edges) == [(0, 1), (1, 4), (2, 3), (2, 11), *((i, i + 1) for i in range(4, 11))]
+    assert names == tuple(f"n{i}" for i in range(12))
+    assert sorted(graph.edges) == [(i, i + 1) for i in range(11)]
+    as_text = Topology.from_file(tmp_path / "g.graphml", knobs={"order": "text"})
+    assert as_text.node_names()[:3] == ("n0", "n1", "n10")
     (tmp_path / "g.edgelist").write_text("10.5 9.5\n9.5 1\n")
-    assert named_graph_from_file(tmp_path / "g.edgelist")[1] == ("1", "10.5", "9.5")
+    assert named_graph_from_file(tmp_path / "g.edgelist")[1] == ("1", "9.5", "10.5")
 
 
 def test_names_in_json_may_be_lists(tmp_path):

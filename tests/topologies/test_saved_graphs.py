@@ -7,7 +7,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from topologies.formats.files import named_graph_from_file
+from tests.helpers.graph_files import named_graph_from_file
 
 
 def weighted(graph, first):

@@ -242,12 +242,15 @@ def test_folders_keep_the_graph_and_print_no_edges(dsgd_command):
     assert [[*dict(one.shown).values()] for one in dsgd.load_runs("sweep")] == [["auto"], ["lazy"]]
 
 
-def test_a_table_without_the_column_weight_gets_a_warning_and_decimal_commas_are_read(tmp_path):
+def test_a_table_without_the_column_weight_is_refused_and_decimal_commas_are_read(tmp_path):
     def matrix(name, text):
         (tmp_path / name).write_text(text)
         return Topology(str(tmp_path / name), 3, "edge_weights").matrix().toarray().tolist()
 
-    with pytest.warns(UserWarning, match="no edge attribute or column 'weight'"):
-        matrix("other.csv", "source,target,strength\na,b,1.5\nb,c,4\n")
+    equal = matrix("other.csv", "source,target,strength\na,b,1.5\nb,c,4\n")
+    other = str(tmp_path / "other.csv")
+    with pytest.raises(ValueError, match=r"no edge attribute or column 'weight'.*weights=auto"):
+        dsgd.train(topology={"graph": other, "weights": "edge_weights"})
+    np.testing.assert_allclose(Topology(other, 3).matrix().toarray(), equal)
     german = matrix("german.csv", "source;target;weight\na;b;1,5\nb;c;4\n")
     assert german == matrix("plain.csv", "source,target,weight\na,b,1.5\nb,c,4\n")

@@ -13,7 +13,7 @@ import pytest
 import dsgd
 from dsgd.errors import UserError
 from dsgd.storage import read_history
-from dsgd.training.validation.fit import check_mixing
+from dsgd.training.validation.fit import check, check_mixing
 from topologies import Topology
 from topologies.networks import Wan
 
@@ -136,8 +136,8 @@ def test_a_graph_without_names_keeps_the_order_of_the_first_file():
 def test_round_trips_and_the_choice_of_a_column():
     network = {"latency": write("p.csv", "from,to,min_rtt,avg_rtt\na,b,8,10"), "time_unit": "s"}
     assert Wan(**network, latency_column="avg_rtt", round_trip=True).speeds(2).latency.tolist() == [[0, 5], [5, 0]]
-    with pytest.warns(UserWarning, match="set round_trip=true"):
-        Wan(**network, latency_column="min_rtt").speeds(2)
+    with pytest.raises(UserError, match="round_trip=true for round trips"):
+        dsgd.clock(dsgd.Run(n=2, topology="path"), Wan(**network, latency_column="min_rtt"))
     with pytest.raises(UserError, match="got the columns min_rtt, avg_rtt; expected latency_column"):
         Wan(**network).speeds(2)
 
@@ -195,12 +195,38 @@ def test_gaps_are_filled_on_request():
         )
 
 
-def test_numbers_stay_indices_with_a_warning():
-    run = run_on({}, topology=nx.cycle_graph([1, 2, 3, 4]), links=["lossy", churn("node,start,stop\n1,0,10")])
-    with pytest.warns(UserWarning, match="1 is read as an index from 0, which is the graph's node '2'"):
-        assert run.round(0).present.tolist() == [True, False, True, True]
-    with pytest.warns(UserWarning, match="names no nodes, so its rows are read as those of Beijing, Osaka"):
-        run_on({"latency": write("bare.csv", RING)})
+def test_a_number_that_is_an_index_and_another_name_needs_a_header():
+    def run_with(head):
+        return run_on({}, topology=nx.cycle_graph([1, 2, 3, 4]), links=["lossy", churn(f"{head},start,stop\n1,0,10")])
+
+    with pytest.raises(UserError, match="index from 0 of the node '2'; expected the header name,start,stop or index"):
+        check(run_with("node"))
+    for head, absent in {"name": 0, "index": 1}.items():
+        check(run := run_with(head))
+        assert run.round(0).present.argmin() == absent
+
+
+def test_a_column_of_the_nodes_numbers_is_not_ignored():
+    def run_with(head):
+        nodes = write("t.csv", f"{head},step_time (s)\n30,3\n10,1\n20,2")
+        return run_on({"nodes": nodes}, topology=nx.path_graph([10, 20, 30]))
+
+    with pytest.raises(UserError, match="column 'ward'; expected the header node"):
+        check(run_with("ward"))
+    check(run := run_with("node"))
+    assert run.network.speeds(3).step_time.tolist() == [1, 2, 3]
+
+
+def test_letter_case_reaches_a_graph_file_and_its_edges_from_the_command(dsgd_command):
+    write("g.csv", "Our links,,\nsource,target,latency (s)\na,b,1\nb,c,2\nc,A,3")
+    words = ["task=digits", "topology=g.csv", "network=wan", "network.latency=edges", "steps=1"]
+    with pytest.raises(UserError, match=r"expected topology\.graph\.letter_case=ignore"):
+        dsgd.load_config({}, words)
+    run = dsgd.load_config({}, [*words, "topology.graph.letter_case=ignore"])
+    assert run.network.speeds(3).latency[0].tolist() == [0, 1, 3]
+    assert run.with_settings(lr=0.5).n == 3
+    assert run.with_settings(**{"topology.graph.letter_case": "keep"}).n == 4
+    assert "'a' and 'A' are one node" in str(dsgd_command("topology", "show", "g.csv", "-p", "letter_case=ignore"))
 
 
 def test_an_absence_after_the_run_warns():
@@ -279,9 +305,9 @@ def test_spellings_of_names(nodes, names, expected):
 
 
 @pytest.mark.parametrize(("nodes", "names"), [([(0, 0), (0, 1), (1, 0)], "CAB"), ("ABC", "123"), ([5, 6, 7], "123")])
-def test_another_numbering_keeps_the_order_with_a_warning(nodes, names):
-    with pytest.warns(UserWarning, match="names other nodes"):
-        assert first_link(nx.cycle_graph(nodes), latency=square(names)) == 12
+def test_another_numbering_keeps_the_order(nodes, names):
+    assert first_link(nx.cycle_graph(nodes), latency=square(names)) == 12
+    check(run_on({"latency": square(names)}, topology=nx.cycle_graph(nodes)))
 
 
 def test_tables_as_people_save_them():

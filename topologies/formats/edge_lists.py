@@ -118,6 +118,11 @@ def title(name: str) -> str:
     return re.sub("[ _-]", "", name).lower()
 
 
+def is_clear_edge(line: str) -> bool:
+    """Return True for a line of two names, which only data may follow."""
+    return not _advice(line)
+
+
 def refusal(number: int, line: str, advice: str) -> ValueError:
     """Return the error about one line."""
     expected = "expected an edge, two node names with a space and no comma between"

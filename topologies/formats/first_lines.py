@@ -1,4 +1,4 @@
-"""Recognise the first line of an edge list that counts the nodes, or names the columns as `src_region` or `node1`."""
+"""Recognise a title above an edge list, and a first line that counts the nodes or names the columns as `node1`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 
 from topologies.arguments import InputError
-from topologies.formats.edge_lists import HEADERS, NEIGHBOURS, content, gathered, title
+from topologies.formats.edge_lists import HEADERS, NEIGHBOURS, content, gathered, is_clear_edge, title
 from topologies.formats.named_edges import NamedEdges
-from topologies.formats.tables import rows_of, separator_of
+from topologies.formats.tables import QUOTED, SAMPLE, rows_of, separator_of
 from topologies.formats.text_matrices import check_no_matrix
 
 USUAL_NOUNS = ("node", "name", "id", "region", "city", "host", "site")
@@ -22,6 +22,8 @@ OTHER_ENDS = [(head + noun, tail + noun) for noun in ("", *NOUNS) for head, tail
 OTHER_ENDS += [(noun + head, noun + tail) for noun in NOUNS for head, tail in (*ROLES, ["a", "b"])]
 OTHER_ENDS += [(f"{noun}1", f"{noun}2") for noun in NOUNS if noun not in MACHINES]
 NUMBERED = re.compile(rf"({'|'.join(NOUNS)})(?:\d+|[a-z])")
+WORD = re.compile(r'[^\s,;"]+')
+MOST_TITLES = 5  # lines
 
 
 def end_columns(header: Sequence[str], ends: Sequence[tuple[str, str]]) -> list[int]:
@@ -31,6 +33,36 @@ def end_columns(header: Sequence[str], ends: Sequence[tuple[str, str]]) -> list[
         if head in titles and tail in titles:
             return [titles.index(head), titles.index(tail)]
     return []
+
+
+def without_title(text: str) -> tuple[str, str]:
+    """Return the text with empty lines in place of a title, and the title's first line; empty if there is none."""
+    lines = text.splitlines(keepends=True)
+    start = [(number, line) for number, line in islice(content(lines), SAMPLE) if not line.startswith("sep=")]
+    start = [(number, line.strip("\r\n")) for number, line in start if WORD.search(line)]
+    for count in range(min(MOST_TITLES, len(start) - 2), 0, -1):
+        titles, below = [line for _, line in start[:count]], [line for _, line in start[count:]]
+        if _are_titles(titles, below, lines[start[count - 1][0] :]):
+            skipped = start[count][0] - 1
+            return "\n" * skipped + "".join(lines[skipped:]), titles[0].strip(" \t,;")
+    return text, ""
+
+
+def _are_titles(titles: Sequence[str], below: Sequence[str], rest: Sequence[str]) -> bool:
+    """Return True if lines can be neither edges nor the header of the lines `below`, which begin the file's `rest`."""
+    if titles[-1].strip().isdecimal():  # the number of nodes
+        return False
+    separator = separator_of(below)
+    for line in titles:
+        if separator and sum(bool(cell.strip()) for cell in QUOTED.sub("_", line).split(separator)) > 1:
+            return False
+        if separator in ("", "\t") and is_clear_edge(line):
+            return False
+    if end_columns(below[0].replace('"', "").split(separator or None), ENDS):
+        return not any(end_columns(WORD.findall(line), ENDS) for line in titles)
+    # Without a header, a line that names a node is a damaged edge.
+    is_table = bool(separator) or all(map(is_clear_edge, below))
+    return is_table and {*WORD.findall(" ".join(titles))}.isdisjoint(WORD.findall("".join(rest)))
 
 
 def read_below_first_line(read: Callable[[str], NamedEdges], text: str) -> NamedEdges:

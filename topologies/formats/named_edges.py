@@ -7,7 +7,7 @@ import re
 import unicodedata
 from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import networkx as nx
@@ -17,12 +17,13 @@ from topologies.arguments import InputError
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 
 WeightedEdge = tuple[int, int, Any]  # sender, receiver, and the weight as it was given; None if it is missing
 
 WEIGHT = "weight"  # the edge attribute, as in networkx
 LONGEST_NAME = 40
+LETTER_CASES = ("auto", "ignore", "keep")
 PADDED = re.compile(r"0*(0|[1-9][0-9]*)(?:\.0+)?")  # 007 and 7.0
 NUMBERS = re.compile(r"[0-9]+(?:\.[0-9]+)*")  # 7, 0.25 and 10.0.0.1
 
@@ -33,7 +34,8 @@ class NamedEdges:
 
     `labels` are shown in place of the names if a file has both. `data` has the attributes of each edge, if any.
     `full_names` are those by which other files know the nodes, if they are neither of the two. `weights` has the
-    weight of each edge in a format without attributes.
+    weight of each edge in a format without attributes. With `as_text`, n10 comes before n2. `notes` say what the reader
+    has done, and `doubts` why it may not be what the user meant.
     """
 
     names: Sequence[Hashable]
@@ -43,6 +45,9 @@ class NamedEdges:
     data: Sequence[Mapping[str, Any]] = ()
     full_names: Sequence[object] = ()
     weights: Sequence[object] | np.ndarray = ()
+    as_text: bool = False
+    notes: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, graph: nx.Graph[Any], labeled: bool = False) -> NamedEdges:
@@ -59,6 +64,49 @@ class NamedEdges:
         whole = found if labeled and labels == found else ()
         return cls(names, pairs, graph.is_directed(), whole, data, labels if tell_apart(labels) else ())
 
+    def merged(self, letter_case: str, setting: str, known: Collection[str] = ()) -> NamedEdges:
+        """Join the nodes whose names differ only in letter case, under their known or most frequent spelling.
+
+        Two `known` names stay apart. So do single letters, which leave a doubt unless `letter_case` decides.
+        """
+        if letter_case == "keep" or not (groups := case_variants(self.names)):
+            return self
+        index = {name: node for node, name in enumerate(self.names)}
+        uses = np.bincount(self.pairs.ravel(), minlength=len(index))
+        target = np.arange(len(index))
+        joined, doubts = [], []
+        for group in groups:
+            spelled = " and ".join(repr(shown(name)) for name in group)
+            known_names = [name for name in group if name in known]
+            if len(known_names) > 1:
+                continue
+            if letter_case == "auto" and len(group[0]) == 1:
+                wanted = f"{setting}=ignore if they are one node, or {setting}=keep if they are two"
+                doubts.append(f"got the names {spelled}; expected {wanted}")
+                continue
+            usual = max(known_names or group, key=lambda name: uses[index[name]])
+            target[[index[name] for name in group]] = index[usual]
+            joined.append(spelled)
+        notes = []
+        if joined:
+            more = f", and so are {len(joined) - 1} more such names" if len(joined) > 1 else ""
+            notes.append(f"{joined[0]} are one node{more} ({setting}=keep parts them)")
+
+        kept, number = np.unique(target, return_inverse=True)
+
+        def of_kept(values: Sequence[Any]) -> list[Any]:
+            return [values[node] for node in kept] if values else []
+
+        return replace(
+            self,
+            names=of_kept(self.names),
+            labels=of_kept(self.labels),
+            full_names=of_kept(self.full_names),
+            pairs=number[self.pairs],
+            notes=(*self.notes, *notes),
+            doubts=(*self.doubts, *doubts[:1]),
+        )
+
     def numbered(self, full: bool = False) -> tuple[nx.Graph[int], tuple[str, ...]]:
         """Return the graph with nodes 0..n-1 in the order of their names, and the short or `full` name of each.
 
@@ -69,7 +117,7 @@ class NamedEdges:
             raise wrong_node_count(n)
         pairs = self._distinct()
         _check_alike(self.names)
-        order = in_order(self.names)
+        order = in_order(self.names, self.as_text)
         number = np.empty(n, dtype=np.int64)
         number[order] = np.arange(n)
         graph: nx.Graph[int] = nx.DiGraph() if self.directed else nx.Graph()
@@ -83,7 +131,7 @@ class NamedEdges:
         weights = [*self.weights] or [edge.get(WEIGHT) for edge in self.data]
         if all(weight is None for weight in weights):
             return []
-        pairs = np.argsort(in_order(self.names))[self.pairs].tolist()
+        pairs = np.argsort(in_order(self.names, self.as_text))[self.pairs].tolist()
         return [(i, j, weight) for (i, j), weight in zip(pairs, weights, strict=True)]
 
     def attributes(self, also: str | None = None) -> list[list[str]]:
@@ -125,19 +173,27 @@ def _check_alike(names: Sequence[Hashable]) -> None:
             raise InputError(f"got the name {called!r} in two ways that look alike (accents or spaces); expected one")
 
 
-def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
-    """Return the pairs of names that differ only in case, width, spaces, a last full stop, or a number's zeros.
+def case_variants(names: Sequence[Hashable]) -> list[list[str]]:
+    """Return the groups of names that differ only in letter case, or in the encoding of their accents."""
+    groups: dict[str, list[str]] = {}
+    for name in names:
+        if isinstance(name, str):
+            groups.setdefault(unicodedata.normalize("NFC", name).casefold(), []).append(name)
+    return [group for group in groups.values() if len(group) > 1]
 
-    They may be meant as two nodes, as a and A often are, so they are not refused.
-    """
+
+def spelled_alike(names: Sequence[Hashable]) -> list[tuple[str, str]]:
+    """Return the pairs of names that differ in width, spaces, invisible signs, a last full stop, or leading zeros."""
     seen: dict[str, str] = {}
     pairs = []
     for name in names:
         if isinstance(name, str):
             number = PADDED.fullmatch(name)
             folded = " ".join(unicodedata.normalize("NFKC", name).casefold().split()).removesuffix(".")
+            if not folded.isprintable():
+                folded = "".join(filter(str.isprintable, folded))
             first = seen.setdefault(number[1] if number else folded, name)
-            if first != name:
+            if first.casefold() != name.casefold():
                 pairs.append((shown(first), shown(name)))
     return pairs
 
@@ -172,15 +228,14 @@ def normalized(name: str) -> str:
     return number[1] if number else " ".join(unicodedata.normalize("NFC", name).casefold().split())
 
 
-def in_order(names: Sequence[Hashable]) -> list[int]:
-    """Return the indices of the names in order: as numbers if all are whole numbers, else as text, n10 before n2.
-
-    Stored runs and users' mixing matrices have this order.
-    """
+def in_order(names: Sequence[Hashable], as_text: bool = False) -> list[int]:
+    """Return the indices of the names in the order of `sorted_names`. `as_text` does not apply to whole numbers."""
     texts = [str(name) for name in names]
-    keys: Sequence[Any] = texts
-    with suppress(ValueError):
+    try:
         keys = [int(text) for text in texts]
+    except ValueError:
+        places = {text: place for place, text in enumerate(sorted(texts) if as_text else sorted_names(texts))}
+        keys = [places[text] for text in texts]
     return sorted(range(len(keys)), key=keys.__getitem__)
 
 

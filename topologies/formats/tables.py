@@ -53,14 +53,17 @@ def check_thousands(cells: Iterable[str]) -> None:
         raise InputError(f"got {first[0]!r}, whose point may separate thousands; expected {either}")
 
 
-def rows_of(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:
+def rows_of(
+    lines: Iterable[str], separator: str, *, checked: bool = True, doubts: list[str] | None = None
+) -> Iterator[tuple[int, list[str]]]:
     """Yield the cells of each row that is not empty, with the number of the line where it ends.
 
     A stray quote takes the following rows into its cell. If `checked`, one that is never closed raises InputError, and
-    one that is closed some rows later causes a warning. The strict mode of csv would also refuse a space after a quote.
+    one that is closed some rows later adds to `doubts`, or else warns. The strict mode of csv would also refuse a
+    space after a quote.
     """
     taken: list[str] = []  # the lines of the row at hand
-    ended = warned = False
+    ended = is_noted = False
 
     def noted() -> Iterator[str]:
         nonlocal ended
@@ -76,10 +79,16 @@ def rows_of(lines: Iterable[str], separator: str, *, checked: bool = True) -> It
                 first = reader.line_num - len(taken) + 1
                 if ended:
                     raise InputError(f"line {first}: got a quote that is never closed; {QUOTE}")
-                if not warned and len(row) > 1 and all(line.count(separator) >= len(row) - 1 for line in below):
+                look_like_rows = len(row) > 1 and all(line.count(separator) >= len(row) - 1 for line in below)
+                if look_like_rows and not is_noted:
                     given = f"a cell in quotes up to line {reader.line_num}, whose lines look like rows"
-                    warnings.warn(f"line {first}: got {given}; if they are, remove the quotes", stacklevel=2)
-                    warned = True
+                    wanted = "no quotes if they are rows, or else no line break in the cell"
+                    sentence = f"line {first}: got {given}; expected {wanted}"
+                    if doubts is None:
+                        warnings.warn(sentence, stacklevel=2)
+                    else:
+                        doubts.append(sentence)
+                    is_noted = True
             taken.clear()
             cells = [*map(str.strip, row)]
             if any(cells) and not (reader.line_num == 1 and cells[0].startswith("sep=")):  # a hint for Excel

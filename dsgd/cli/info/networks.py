@@ -14,7 +14,7 @@ from dsgd.training.settings.description import describe
 from dsgd.training.settings.named_network import check_network, on_graph
 from topologies import NETWORKS, Identity, MixingMatrix, NetworkProfile, Schedule, seconds_a_step
 from topologies.clock import SETTLED, MissingLink
-from topologies.networks import Custom
+from topologies.networks import Custom, network_doubts
 from topologies.rates import pauses, sample
 from topologies.units import SIZE
 
@@ -63,6 +63,8 @@ def graph_seconds(schedule: Schedule, seed: int, networks: Sequence[str], size: 
         w = _steps(schedule)
         for network in (on_graph(one, schedule) for one in networks_of(networks)):
             check_network(network, schedule.n, seed)
+            if doubts := network_doubts(network, schedule.n):
+                raise ConfigError(doubts[0])
             speeds = network.speeds(schedule.n, seed)
             all_reduce = None
             with suppress(MissingLink):  # a file may have the graph's links alone

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -14,7 +13,7 @@ from dsgd.data.clients import by_client, with_owner_names
 from dsgd.data.conversion.loaders import is_loader
 from dsgd.data.examples import DataSet
 from dsgd.errors import KnobError
-from topologies.node_names import covers, differences, positions
+from topologies.node_names import covers, positions
 
 PerClient = Sequence[Any] | Mapping[Any, Any]
 
@@ -40,9 +39,6 @@ class ClientSplits:
         test_names = _names(tests)
         if len(tests) == len(trains):
             self._test_names = test_names or self._names
-            if self._names and test_names and not covers(self._names, test_names):
-                found = differences(self._names, "the training data", test_names, "the test data")
-                warnings.warn(f"tests: the clients' names differ ({found}), so they are paired in order", stacklevel=3)
         elif covers(self._names, test_names):
             owners = positions(test_names, self._names, "the training data")
         else:

@@ -307,10 +307,13 @@ def test_clients_are_not_taken_for_splits_silently():
     a, b, c = (TensorDataset(torch.randn(k, 2), torch.arange(k) % 2) for k in (4, 6, 8))
     data = data_set_of([(b, a), (c, a), (c, a)])
     assert (len(data.train), len(data.test), data.validation) == (22, 12, None)
+    assert "three clients" in data_set_of([a, b, c]).description.doubts[0]
     with pytest.warns(UserWarning, match="three clients"):
-        data_set_of([a, b, c])
-    with pytest.warns(UserWarning, match="ignores the split 'val'"):
-        assert data_set_of({"train": c, "val": [], "test": a}).sha256 == from_torch(c, a).sha256
+        assert not data_set_of((a, b, c)).description.doubts
+    unfit, left_out = (data_set_of({"train": c, "val": split, "test": a}) for split in ([], None))
+    assert unfit.sha256 == left_out.sha256 == from_torch(c, a).sha256
+    assert "got the split 'val'" in unfit.description.doubts[0]
+    assert not left_out.description.doubts
 
 
 @pytest.mark.slow

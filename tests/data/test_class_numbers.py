@@ -41,6 +41,10 @@ def test_labels_that_agree_are_taken_with_their_names():
         assert from_torch(Folders("abcd"), test).load().description.classes == tuple("abcd")
 
 
-def test_other_names_for_one_number_cause_a_warning():
-    with pytest.warns(UserWarning, match="^test: got the class 'x' as number 1, which is 'b' in train"):
-        from_torch(Folders("ab"), Folders("ax"))
+def test_other_names_for_one_number_are_doubted_until_they_agree():
+    train, test = Folders("ab"), Folders("ax")
+    for lazy in (None, True):
+        (doubt,) = from_torch(train, test, lazy=lazy).load().description.doubts
+        assert doubt.startswith("test: got the class 'x' as number 1; expected 'b', as in train")
+    test.class_to_idx = train.class_to_idx
+    assert not from_torch(train, test).load().description.doubts

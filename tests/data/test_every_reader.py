@@ -19,6 +19,7 @@ from torch.utils.data import ConcatDataset, DataLoader, Subset, SubsetRandomSamp
 import dsgd
 from dsgd import data as readers
 from dsgd.data import IndexLists, from_hugging_face, from_torch, per_replica, with_validation
+from dsgd.data.conversion.class_labels import MATCHED
 from dsgd.data.derived.source_rows import user_rows
 from dsgd.data.returned import source_of
 from dsgd.recording.stored import migrations
@@ -93,7 +94,11 @@ def arrays():
 
 def hub(columns):
     """A data set that numbers the classes that it has."""
-    return pytest.importorskip("datasets").Dataset.from_dict(columns).class_encode_column("label")
+    return unencoded(columns).class_encode_column("label")
+
+
+def unencoded(columns):
+    return pytest.importorskip("datasets").Dataset.from_dict(columns)
 
 
 def saved(x="x", **splits):
@@ -103,12 +108,6 @@ def saved(x="x", **splits):
 
 def real(name, reader):
     return pytest.param(reader, id=name, marks=pytest.mark.thorough)
-
-
-def encoded_clients():
-    """The first client has one class, so the second numbers it in another way. Both have 30 rows."""
-    first = frame(ROWS[:30]) | {"label": ["one"] * 30}
-    return [Encoded(first), Encoded(frame(ROWS[30:], names=WORDS))]
 
 
 LAZY = {"lazy": True}
@@ -130,7 +129,6 @@ READERS = {
     "groups": lambda: source_of((ALL, TEST, {"north": [*range(1, N, 2)], "south": SAMPLED})),
     "frames": lambda: from_hugging_face({"train": frame(names=WORDS), "test": frame(ROWS[:6], names=WORDS)}, x="x"),
     "a tenth of texts": lambda: from_hugging_face(texts(names=WORDS)),
-    "clients that number their classes": lambda: per_replica(encoded_clients(), Encoded(frame(names=WORDS))),
     "table": table,
     "libsvm": libsvm,
     "arrays": arrays,
@@ -140,13 +138,13 @@ READERS = {
     "long tail": lambda: readers.LongTail(per_replica(HALVES, TEST), 20, 0.7, split=1),
     "a function's split": lambda: source_of(with_validation(source_of((X, Y)), 5).load()),
 }
-WITH_WORDS = ("frames", "a tenth of texts", "clients that number their classes", "table", "validated table", "a folder")
+WITH_WORDS = ("frames", "a tenth of texts", "table", "validated table")
 EVERY_READER = pytest.mark.parametrize(
     "reader",
     [
         *(pytest.param(reader, id=name) for name, reader in READERS.items()),
         real("a tenth of a folder", lambda: saved(train=hub(frame()))),
-        real("a folder", lambda: saved(train=hub(frame(names=WORDS)), test=hub(frame(ROWS[:2], names=WORDS)))),
+        real("a folder", lambda: saved(train=hub(frame()), test=hub(frame(ROWS[:2])))),
         real("a tenth of tokenised texts", lambda: from_hugging_face(hub(texts()))),
     ],
 )
@@ -214,7 +212,7 @@ def test_an_error_in_a_shuffled_loader_names_no_row(read):
 
 
 def three(split):
-    return {"train": split(ROWS[:40]), "validation": split(ROWS[[40, 41, 43]]), "test": split(ROWS[50:])}
+    return {"train": split(ROWS[:40]), "validation": split(ROWS[[40, 41, 45]]), "test": split(ROWS[50:])}
 
 
 def images(rows):
@@ -240,8 +238,8 @@ def test_a_declared_validation_split_is_used(reader):
     data = reader().load()
     first = [split.x.reshape(len(split), -1)[:, 0] for split in (data.train, data.validation)]
     # Images are standardised, by one linear map for all splits.
-    assert (first[1] - first[0][0]) / (first[0][1] - first[0][0]) == pytest.approx([40, 41, 43], abs=0.01)
-    assert data.validation.y.tolist() == Y[[40, 41, 43]].tolist()
+    assert (first[1] - first[0][0]) / (first[0][1] - first[0][0]) == pytest.approx([40, 41, 45], abs=0.01)
+    assert data.validation.y.tolist() == Y[[40, 41, 45]].tolist()
 
 
 @pytest.mark.parametrize("split", [dict, real("datasets", hub)])
@@ -253,7 +251,7 @@ def test_a_long_validation_text_changes_no_other_split(split):
     splits = {"train": of_lengths([2, 3, 4], [0, 1, 2]), "test": of_lengths([5, 2, 2], [0, 1, 2])}
     alone = from_hugging_face(splits).load()
     with pytest.warns(UserWarning, match="validation: dsgd leaves out 1 of 3 texts"):
-        data = from_hugging_face(splits | {"validation": of_lengths([9, 3, 2], [1, 2, 1])}).load()
+        data = from_hugging_face(splits | {"validation": of_lengths([9, 3, 2], [0, 2, 1])}).load()
     assert (data.sha256, data.arguments, data.open_padding) == (alone.sha256, alone.arguments, alone.open_padding)
     assert np.array_equal(data.train.x, alone.train.x)
     assert data.validation.shape == data.train.shape
@@ -275,8 +273,25 @@ def test_a_validation_split_chooses_the_best_model_and_is_not_in_the_hash():
     assert dsgd.train(run_on(source, keep_best="validation_loss_mean_model")).best_step is not None
     assert from_hugging_face(splits, x="x", test="validation").load().validation is None
     splits["validation"]["label"] = ["?"] * 3
-    with pytest.warns(UserWarning, match="dsgd ignores the split 'validation'"):
-        assert from_hugging_face(splits, x="x").sha256 == source.sha256
+    unfit, left_out = (from_hugging_face(splits, x="x", validation=validation) for validation in (True, False))
+    assert unfit.sha256 == left_out.sha256 == source.sha256
+    with pytest.raises(dsgd.UserError, match=r"got the split 'validation'.*validation=False"):
+        dsgd.train(run_on(unfit))
+    assert "validation" not in dsgd.train(run_on(left_out)).data
+
+
+@pytest.mark.parametrize("labels", [{"label": [-1] * 3}, {"label": [None] * 3}, {}])
+@pytest.mark.parametrize(
+    "read",
+    [
+        partial(from_hugging_face, x="x"),
+        real("task", lambda splits: source_of({name: unencoded(split) for name, split in splits.items()})),
+    ],
+)
+def test_a_validation_split_without_labels_is_left_out(read, labels):
+    labelled = {"x": X.tolist(), "label": Y.tolist()}
+    data = read({"train": labelled, "test": labelled, "dev": {"x": X[:3].tolist()} | labels}).load()
+    assert (data.description.notes, data.description.doubts) == (("no labels in the split 'dev'",), ())
 
 
 @pytest.mark.parametrize("kind", [readers.Regression, partial(readers.EmergingClasses, base=2, order=1)])
@@ -329,20 +344,21 @@ def torch_hub(columns):
     return hub(columns).with_format("torch")
 
 
-def class_names(data, split):
-    return np.array(data.description.classes)[split.y].tolist(), NAMES[Y[split.x[:, 0].astype(int)]].tolist()
-
-
 @pytest.mark.parametrize("encoded", [Encoded, real("datasets", torch_hub)])
-def test_classes_are_matched_by_name(encoded):
-    ants, others = encoded(frame(ROWS[Y == 0])), encoded(frame(ROWS[Y > 0]))
-    with pytest.warns(UserWarning, match=r"trains\[1\]: got a ClassLabel with other names"):
-        data = per_replica([others, ants], sampled(Subset(others, range(9, 0, -1)), range(8))).load()
-    assert data.description.classes == ("bee", "cat", "ant")
-    for split in (data.train, data.test):
-        np.testing.assert_array_equal(*class_names(data, split))
-    with pytest.raises(dsgd.UserError, match="lazy: got True; expected False for data sets whose ClassLabel names"):
-        from_torch(encoded(frame()), others, lazy=True)
+def test_class_labels_with_other_names_are_refused(encoded):
+    whole, ants, others = encoded(frame()), encoded(frame(ROWS[Y == 0])), encoded(frame(ROWS[Y > 0]))
+    differing = [
+        (r"trains\[1\]", per_replica([others, ants], others)),
+        ("test", from_torch(whole, sampled(Subset(others, range(9, 0, -1)), range(8)))),
+        ("test", from_torch(whole, others, lazy=True)),
+        ("validation", source_of((whole, others, ants))),
+    ]
+    for split, source in differing:
+        assert MATCHED in source.load().description.notes
+        with pytest.raises(dsgd.UserError, match=f"^{split}: got a ClassLabel.*align_labels_with_mapping.*cast_column"):
+            dsgd.train(run_on(source))
+    for prefixed in (from_torch(whole, ants), per_replica([ants, whole], whole)):
+        assert not prefixed.load().description.doubts
     with pytest.raises(dsgd.UserError, match="a ConcatDataset whose parts have other ClassLabel names"):
         from_torch(ConcatDataset([ants, others]), others)
     # A test split that has none of the names calls the same classes by other words.
@@ -350,24 +366,27 @@ def test_classes_are_matched_by_name(encoded):
 
 
 @pytest.mark.thorough
-def test_the_readers_of_hugging_face_match_classes_by_name():
+def test_the_readers_of_hugging_face_refuse_other_class_names_until_they_agree():
     splits = {"train": hub(frame()), "test": hub(frame(ROWS[Y > 0]))}
-    for source in (from_hugging_face(splits, x="x"), saved(**splits)):
-        np.testing.assert_array_equal(*class_names(source.load(), source.load().test))
+    tokenised = {"train": hub(texts()), "test": hub(texts(ROWS[Y > 0]))}
+    for source in (from_hugging_face(splits, x="x"), saved(**splits), from_hugging_face(tokenised)):
+        assert "align_labels_with_mapping" in source.load().description.doubts[0]
 
     shuffled = pytest.importorskip("datasets").ClassLabel(names=["cat", "bee", "ant"])
     test = splits["train"].map(lambda row: {"label": 2 - row["label"]}).cast_column("label", shuffled)
     by_hand = test.with_transform(lambda rows: rows | {"label": [2 - label for label in rows["label"]]})
-    for same in (test, by_hand):
-        assert from_torch(splits["train"], same).load().test.y.tolist() == Y.tolist()
+    aligned = test.align_labels_with_mapping({"ant": 0, "bee": 1, "cat": 2}, "label")
+    cast = test.map(lambda row: {"label": 2 - row["label"]}).cast_column("label", splits["train"].features["label"])
+    for same in (by_hand, aligned, cast):
+        data = from_torch(splits["train"], same).load()
+        assert (data.test.y.tolist(), data.description.doubts) == (Y.tolist(), ())
 
 
 @contextmanager
 def as_0_6():
-    """Write folders that count index lists, classes and validation splits as dsgd 0.6.0 did."""
+    """Write folders that count index lists and validation splits as dsgd 0.6.0 did."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("dsgd.training.task.counting_rows", lambda lists, data: lists)
-        patch.setattr("dsgd.data.conversion.class_labels.common_classes", lambda declared, trained: {})
         patch.setattr("dsgd.data.adapters.frames.validated_by", lambda splits, train, test: None)
         yield
     forget_corrections(".", *migrations.CORRECTIONS, release="0.6.0", sampling="seeded", fits_outputs=True)
@@ -380,7 +399,6 @@ def listed_fifth():
 
 CORRECTED = {
     "index lists counted the examples": listed_fifth,
-    "numbers of their ClassLabel": lambda: run_on(from_torch(Encoded(frame()), Encoded(frame(ROWS[Y > 0])))),
     "validation split was ignored": lambda: run_on(from_hugging_face(three(frame), x="x")),
 }
 

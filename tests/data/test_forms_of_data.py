@@ -53,13 +53,7 @@ def test_a_stream_without_end_is_refused_before_memory_ends(monkeypatch):
         from_torch(Stream(), PLAIN)
 
 
-def test_frozen_augmentation_and_labels_that_are_the_inputs_cause_warnings():
-    class Jittered(TensorDataset):
-        def __getitem__(self, i):
-            return X[i] + torch.rand(4), Y[i]
-
-    with pytest.warns(UserWarning, match="random transforms"):
-        from_torch(Jittered(X, Y), PLAIN)
+def test_labels_that_are_the_inputs_cause_a_warning():
     with pytest.warns(UserWarning, match="does not shift"):
         from_torch(*[TensorDataset(TOKENS, TOKENS)] * 2)
 

@@ -169,11 +169,14 @@ def test_each_image_is_decoded_once(monkeypatch, modes, splits):
 
 
 @pytest.mark.parametrize(("modes", "channels"), [(("L",), 1), (("L", "L", "RGB"), 3)])
-def test_colour_counts_in_an_ignored_validation_split(modes, channels):
+def test_colour_counts_in_a_doubtful_validation_split(modes, channels):
     write("toy", ("L",), train=4, test=2)
     write("toy", modes, sizes=(8, 9), validation=3)
-    with pytest.warns(UserWarning, match="ignores the split 'validation'"):
-        assert HuggingFace("toy").load().train.x.shape == (4, channels, 8, 8)
+    data = HuggingFace("toy").load()
+    assert data.train.x.shape == (4, channels, 8, 8)
+    assert "task.validation=false" in data.description.doubts[0]
+    without = HuggingFace("toy", validation=False).load()
+    assert (without.train.x.shape, without.description.doubts) == ((4, 1, 8, 8), ())
 
 
 def write_classes(class_columns, **others):

@@ -334,24 +334,10 @@ def test_what_cannot_be_read_when_needed_is_refused():
     with pytest.raises(InputError, match="train: got generator"):
         lazy(item for item in Points())
     with pytest.raises(KnobError, match="workers"):
-        from_torch(Points(), Points(), workers=2)
+        from_torch(Points(), Points(), lazy=False, workers=2)
     with pytest.raises(InputError, match=r"train, example \d+: got the inputs .* one size"):
         lazy([(torch.ones(2 + i % 2), i % 3) for i in range(9)])
 
 
-def test_the_warning_about_one_draw_names_lazy():
-    with pytest.warns(UserWarning, match="one draw; say lazy=True"):
-        from_torch(Points(), Points(noise=0))
-
-
-def test_no_warning_advises_lazy_for_texts():
-    def masked(rows):
-        ids = nn.utils.rnn.pad_sequence(rows, batch_first=True)
-        hidden = (torch.rand(ids.shape) < 0.5) & (ids > 0)
-        return {"input_ids": ids.where(~hidden, 1), "attention_mask": ids > 0, "labels": ids.where(hidden, -100)}
-
-    texts = [torch.arange(2, 6 + i) for i in range(8)]
-    sampler = torch_data.WeightedRandomSampler([1] * 8, 8)
-    with pytest.warns(UserWarning, match="one draw; .*ConcatDataset|one pass") as said:
-        from_torch(*[DataLoader(texts, 2, sampler=sampler, collate_fn=masked)] * 2)
-    assert not any("lazy" in str(one.message) for one in said)
+def test_workers_imply_lazy_reading():
+    assert not from_torch(Points(noise=0), Points(noise=0), workers=0).load().train.in_memory

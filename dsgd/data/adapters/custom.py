@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from dsgd.data.adapters.client_splits import ClientSplits
-from dsgd.data.adapters.frame_sources import of_tables
+from dsgd.data.adapters.frame_sources import doubts_of_transform, of_tables
 from dsgd.data.adapters.frames import opened
 from dsgd.data.adapters.torch_sources import of_torch
 from dsgd.data.columns import digest_of
+from dsgd.data.conversion.items import returned_by
 from dsgd.data.conversion.labels import Kind
 from dsgd.data.conversion.padding import TextSettings
+from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.conversion.token_labels import copies_tokens
+from dsgd.data.conversion.whole_arrays import Pairs
 from dsgd.data.examples import DataSet
+from dsgd.data.lazy.choice import DRAWN_ANEW, doubts_of_reading_once
 from dsgd.data.lazy.data_set import Wishes, lazy_data_set
+from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import InputError, KnobError, bad_value
 
 
@@ -55,6 +61,12 @@ class Own:
         data = self._readings[causal]
         return self if data is self.data else replace(self, sha256=data.sha256, data=data)
 
+    def with_doubts(self, *doubts: str) -> Own:
+        """Return the data set with further reasons to refuse a training, in each of its readings."""
+        data = self.data.with_doubts(*doubts)
+        readings = tuple(data if one is self.data else one.with_doubts(*doubts) for one in self._readings)
+        return replace(self, data=data, _readings=readings)
+
 
 def from_torch(
     train: Any,
@@ -64,19 +76,20 @@ def from_torch(
     labels: Kind = "auto",
     tokens: bool | None = None,
     limit: int | None = None,
-    lazy: bool = False,
+    lazy: bool | None = None,
     workers: int | None = None,
     inputs: Sequence[str] | None = None,
     pad_id: int | None = None,
+    letter_case: LetterCase = "auto",
 ) -> Own:
     """Convert PyTorch data to a dataset, with options such as the label type and lazy loading.
 
-    If you need no option, pass `task=(train, test)`. Unless `lazy` is set, dsgd reads all examples into memory. dsgd
-    samples the mini-batches, and warns of likely mistakes in the data.
+    If you need no option, pass `task=(train, test)`. dsgd reads all examples into memory, unless their transforms or
+    sampler are random. It samples the mini-batches itself.
 
     Args:
-        train: A Dataset, an IterableDataset, a DataLoader, any iterable of examples, or a function that returns one.
-            Wrap whole tensors x and y in a `TensorDataset`.
+        train: A Dataset or any other object with `__len__` and `__getitem__`, an IterableDataset, a DataLoader, any
+            iterable of examples, or a function that returns one. Wrap whole tensors x and y in a `TensorDataset`.
             An example is (x, y), (x1, x2, y), or a mapping of the model's arguments and "labels". x is a tensor, an
             array or a PIL image; uint8 is scaled to [0, 1], and such images get their channels first. Tokenised
             texts, mappings with "input_ids", may differ in length. Keys with text are kept as columns for partitions.
@@ -90,11 +103,13 @@ def from_torch(
         tokens: Pass x to the model as integers. This is the default for integer inputs with a label per position.
         limit: The maximum number of examples to read per split, as for infinite streams.
         lazy: Load examples on demand, with new random transforms in every step. This needs a map-style Dataset, or a
-            DataLoader of one, whose sampler, collator and workers then apply.
-        workers: With `lazy`, the number of processes that prefetch; by default the DataLoader's, or else 0.
+            DataLoader of one, whose sampler, collator and workers then apply. By default dsgd does so if two reads of
+            the training data differ. False reads the data once, and so keeps one draw of all that is random.
+        workers: The number of processes that prefetch; by default the DataLoader's, or else 0. It implies `lazy`.
         inputs: The keys of a mapping that the model receives. Other keys with one number or string are kept as columns.
         pad_id: The id of the padding token. By default dsgd uses the id that the texts have where their
             `attention_mask` is 0, or else the pad id of the collator, or else that of the model.
+        letter_case: The rule for the string labels of tokenised texts, as in `from_hugging_face`.
 
     Returns:
         A dataset for the setting `task`.
@@ -110,12 +125,9 @@ def from_torch(
     >>> data = dsgd.data.from_torch(train, test, labels="numbers")  # a regression, although the labels are integers
     >>> result = dsgd.train(task=data, n=4, lr=0.01, steps=5)
     """
-    if lazy or workers is not None:
-        wishes = Wishes(lazy, workers, classes, labels, tokens, limit)
-        data = _lazily({"train": train}, {"test": test}, wishes, inputs, pad_id)
-        return Own(type(train).__name__, data.sha256, data)
-    readings = of_torch({"train": train}, {"test": test}, classes, TextSettings(labels, inputs, pad_id), tokens, limit)
-    return _own(type(train).__name__, readings)
+    of = "list" if isinstance(train, Pairs) else type(train).__name__  # as folders name arrays
+    texts = TextSettings(labels, inputs, pad_id, letter_case=letter_case)
+    return _of_sources(of, {"train": train}, {"test": test}, classes, texts, tokens, limit, lazy, workers)
 
 
 def per_replica(
@@ -127,10 +139,11 @@ def per_replica(
     labels: Kind = "auto",
     tokens: bool | None = None,
     limit: int | None = None,
-    lazy: bool = False,
+    lazy: bool | None = None,
     workers: int | None = None,
     inputs: Sequence[str] | None = None,
     pad_id: int | None = None,
+    letter_case: LetterCase = "auto",
 ) -> Own:
     """Convert one PyTorch dataset per client, with the options of `from_torch`.
 
@@ -147,9 +160,10 @@ def per_replica(
         tokens: Pass the inputs to the model as integers, as in `from_torch`.
         limit: The maximum number of examples to read from each dataset.
         lazy: Load examples on demand, as in `from_torch`.
-        workers: With `lazy`, the number of processes that prefetch.
+        workers: The number of processes that prefetch. It implies `lazy`.
         inputs: The keys of a mapping that the model receives, as in `from_torch`.
         pad_id: The id of the padding token, as in `from_torch`.
+        letter_case: The rule for the string labels of tokenised texts, as in `from_hugging_face`.
 
     Returns:
         A dataset for the setting `task`.
@@ -172,13 +186,9 @@ def per_replica(
     if isinstance(test, list) and test and _is_data_set(test[0]):
         raise KnobError("test", "got a list of data sets; expected one for all, or the list as tests=")
     clients = ClientSplits(trains, test, tests)
-    readings: tuple[DataSet, ...]
-    if lazy or workers is not None:
-        wishes = Wishes(lazy, workers, classes, labels, tokens, limit)
-        readings = (_lazily(clients.trains, clients.tests, wishes, inputs, pad_id),)
-    else:
-        readings = of_torch(clients.trains, clients.tests, classes, TextSettings(labels, inputs, pad_id), tokens, limit)
-    return _own(f"{len(trains)} replicas", tuple(map(clients.mark, readings)))
+    of = f"{len(trains)} replicas"
+    texts = TextSettings(labels, inputs, pad_id, letter_case=letter_case)
+    return _of_sources(of, clients.trains, clients.tests, classes, texts, tokens, limit, lazy, workers, clients.mark)
 
 
 def from_hugging_face(
@@ -191,6 +201,9 @@ def from_hugging_face(
     classes: int | None = None,
     labels: Kind = "auto",
     pad_id: int | None = None,
+    letter_case: LetterCase = "auto",
+    validation: bool = True,
+    lazy: bool | None = None,
 ) -> Own:
     """Convert two splits of a Hugging Face dataset, or two data frames, to a dataset.
 
@@ -203,7 +216,7 @@ def from_hugging_face(
             tenth becomes the test set.
         x: The input column of images or arrays, several columns with one number each, or the columns that a text model
             receives.
-        y: The label column. String labels are numbered in sorted order. A `ClassLabel`'s classes are matched by name.
+        y: The label column. String labels are numbered in sorted order.
         train: The name of the training split.
         test: The name of the test split. If there is no "test", dsgd uses "validation" or "valid". If the dataset has a
             test split too, a split with one of these two names becomes the validation set.
@@ -211,6 +224,11 @@ def from_hugging_face(
         labels: The label type, as in `from_torch`. "next_token" needs no label column.
         pad_id: The id of the padding token. By default dsgd uses the id that the texts have where their
             `attention_mask` is 0, or else the pad id of the model.
+        letter_case: "auto" takes the labels yes and Yes for one class, and refuses to train on labels such as a and A.
+            "ignore" joins these too, and "keep" joins none.
+        validation: Use a validation split beside the test split. False leaves it out.
+        lazy: Load images or numbers on demand, as in `from_torch`. By default dsgd does so if the training split has a
+            random `set_transform`.
 
     Returns:
         A dataset for the setting `task`.
@@ -227,12 +245,76 @@ def from_hugging_face(
     """
     named = isinstance(dataset, str | Path)
     splits = opened(dataset) if named else dataset
-    data = of_tables(splits, (train, test), x, y, classes, TextSettings(labels, None, pad_id, of_table=True))
-    return Own(str(dataset) if named else type(dataset).__name__, data.sha256, data)
+    texts = TextSettings(labels, None, pad_id, of_table=True, letter_case=letter_case)
+
+    def read(lazily: bool) -> Own:
+        data = of_tables(splits, (train, test), x, y, classes, texts, validates=validation, lazy=lazily)
+        return Own(str(dataset) if named else type(dataset).__name__, data.sha256, data)
+
+    return read_as_needed(read, partial(doubts_of_transform, splits, train, x, y, texts), lazy)
 
 
-def _own(of: str, readings: tuple[DataSet, ...]) -> Own:
-    return Own(of, readings[0].sha256, readings[0], _readings=readings if len(readings) > 1 else ())
+def read_as_needed(
+    read: Callable[[bool], Own], find_doubts: Callable[[], list[str]], lazy: bool | None, workers: int | None = None
+) -> Own:
+    """Read data lazily or into memory: as the user says, or else lazily if one draw of them would be doubtful.
+
+    Args:
+        read: Reads the data; lazily if its argument is True.
+        find_doubts: Returns the doubts about one draw of the data; nothing if they are not random.
+        lazy: The user's choice, or None.
+        workers: The user's number of processes for lazy reading, or None.
+    """
+    if workers is not None and lazy is not None and not lazy:
+        raise bad_value("workers", workers, "none with lazy=False: such data are read once, into memory")
+    if lazy or workers is not None:
+        return read(True)
+    if lazy is not None or not (doubts := find_doubts()):
+        return read(False)
+
+    try:
+        unread = read(True)
+        _check_unmasked(unread.data)
+    except InputError as error:
+        obstacle = f"lazy reading has failed ({error})"
+    else:
+        return replace(unread, data=unread.data.with_notes(DRAWN_ANEW))
+    return read(False).with_doubts(*doubts, obstacle)
+
+
+def _check_unmasked(data: DataSet) -> None:
+    """Raise InputError for texts with a label per token. A later draw may leave a text without any label."""
+    if data.targets == "positions" and any(argument.name == IDS for argument in data.arguments):
+        raise InputError("got texts with a label per token; for more draws, repeat them by ConcatDataset([texts] * 10)")
+
+
+def _of_sources(
+    of: str,
+    trains: Mapping[str, Any],
+    tests: Mapping[str, Any],
+    classes: int | None,
+    texts: TextSettings,
+    tokens: bool | None,
+    limit: int | None,
+    lazy: bool | None,
+    workers: int | None,
+    mark: Callable[[DataSet], DataSet] = lambda data: data,
+) -> Own:
+    """Convert torch sources by their names in messages. `mark` adds their clients to the data set."""
+    one_draw = lazy is not None
+    if not one_draw:
+        trains = {name: returned_by(source) for name, source in trains.items()}
+        tests = {name: returned_by(source) for name, source in tests.items()}
+
+    def read(lazily: bool) -> Own:
+        if lazily:
+            wishes = Wishes(workers, classes, texts.labels, tokens, limit)
+            readings = [mark(_lazily(trains, tests, wishes, texts.inputs, texts.pad_id))]
+        else:
+            readings = [*map(mark, of_torch(trains, tests, classes, texts, tokens, limit, one_draw))]
+        return Own(of, readings[0].sha256, readings[0], _readings=tuple(readings) if len(readings) > 1 else ())
+
+    return read_as_needed(read, partial(doubts_of_reading_once, trains, tests), lazy, workers)
 
 
 def _is_data_set(item: Any) -> bool:

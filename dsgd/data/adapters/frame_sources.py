@@ -12,23 +12,27 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.adapters import frames as tables
-from dsgd.data.adapters.torch_sources import STANDARDISE, input_remedy, of_parts, warn_of_ids
+from dsgd.data.adapters.torch_sources import STANDARDISE, doubts_of_ids, input_remedy, of_parts
 from dsgd.data.columns import NO_COLUMNS
 from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import MATCHED, declared_classes, match_classes
-from dsgd.data.conversion.items import Several, row_of
+from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data.conversion.items import LABELS, Several, row_of
 from dsgd.data.conversion.labels import UNLABELLED, check_kind, kind_of, unlabelled
 from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
 from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, read_examples
+from dsgd.data.conversion.text_labels import TextLabels, text_labels
 from dsgd.data.conversion.token_rows import TokenRows, token_rows
 from dsgd.data.conversion.validation_split import validated_on
-from dsgd.data.conversion.values import class_names, read_class, read_input
+from dsgd.data.conversion.values import read_class, read_input
 from dsgd.data.encoding import Encoding, InputColumn
 from dsgd.data.examples import DataSet, Labels
+from dsgd.data.lazy.choice import doubts_of_reading_once
+from dsgd.data.lazy.data_set import Wishes, lazy_data_set
+from dsgd.data.lazy.parts import is_of_hugging_face
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.rng import generator
-from dsgd.errors import InputError
+from dsgd.errors import InputError, bad_value
 
 USUAL_X, USUAL_Y = "image", "label"  # the defaults of `from_hugging_face`, which tokenised texts need not have
 MANY_INPUTS = 100  # more columns of inputs are pixels or the like, which no partition wants a copy of
@@ -38,23 +42,92 @@ TEST_SHARE = 0.1  # of data without a second split
 
 
 def of_tables(
-    splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
+    splits: Any,
+    names: tuple[str, str],
+    x: str | Sequence[str],
+    y: str,
+    classes: int | None,
+    settings: TextSettings,
+    *,
+    validates: bool,
+    lazy: bool,
 ) -> DataSet:
     """Return the data set of the splits with these `names`. The other arguments are those of `from_hugging_face`.
 
     A validation split beside them changes neither their examples nor the hash, by which folders know the data.
     """
-    data = _of_two_splits(splits, names, x, y, classes, settings)
+    read = _of_unread_splits if lazy else _of_two_splits
+    data = read(splits, names, x, y, classes, settings)
     validation = tables.validated_by(splits, names[0], tables.tested_on(splits, names[1]))
-    if validation is None:
+    if validation is None or not validates:
         return data
     try:
         longest = (data.arguments[0] if data.arguments else data.train).shape[-1]
-        other = _of_two_splits(splits, (names[0], validation), x, y, classes, replace(settings, longest=longest))
+        other = read(splits, (names[0], validation), x, y, classes, replace(settings, longest=longest))
         return validated_on(data, other).with_notes(OWN_VALIDATION)
     except InputError as error:
-        warnings.warn(f"task: dsgd ignores the split {validation!r} ({error})", stacklevel=3)
-        return data
+        if lacks_labels(splits[validation], splits[names[0]], [y]):
+            return data.with_notes(f"no labels in the split {validation!r}")
+        return data.with_doubts(unfit_validation(validation, error, "validation=False, or task.validation=false"))
+
+
+def lacks_labels(split: Any, train: Any, columns: Sequence[str] = LABELS) -> bool:
+    """Return True for a table whose labels are kept secret: it lacks their column, or has only -1 or None in it."""
+    with suppress(TypeError):  # it is no table
+        for column in (*columns, "labels"):
+            if tables.has(train, column):
+                labels = tables.values_of(split).get(column, [0]) if tables.has(split, column) else []
+                return all(label in (UNLABELLED, None) for label in labels)
+    return False
+
+
+def unfit_validation(name: str, error: InputError, remedy: str) -> str:
+    """Return the doubt about a validation split that cannot be converted."""
+    return f"task: got the split {name!r}, which dsgd cannot use ({error}); expected one like test, or else {remedy}"
+
+
+def doubts_of_transform(splits: Any, train: str, x: str | Sequence[str], y: str, settings: TextSettings) -> list[str]:
+    """Return the doubts about one draw of a training split whose `set_transform` is random."""
+    table: Any = splits.get(train) if isinstance(splits, Mapping) else splits
+    if not is_of_hugging_face(table) or table.format["type"] != "custom":
+        return []
+    return doubts_of_reading_once({train: table if _are_texts(table, x, settings) else _as_pairs(table, x, y, {})}, {})
+
+
+def _of_unread_splits(
+    splits: Any, names: tuple[str, str], x: str | Sequence[str], y: str, classes: int | None, settings: TextSettings
+) -> DataSet:
+    train, test = (tables.split_of(splits, name) for name in (names[0], tables.tested_on(splits, names[1])))
+    if not (is_of_hugging_face(train) and is_of_hugging_face(test)) or _are_texts(train, x, settings):
+        raise bad_value("lazy", True, "splits of Hugging Face with images or numbers: other data are read into memory")
+    trained, tested = (tables.values_of(split).get(y, ()) for split in (train, test))
+    called = text_labels(y, trained, tested, settings.letter_case)
+    train, test = (_as_pairs(split, x, y, called.numbers) for split in (train, test))
+    data = lazy_data_set({"train": train}, {"test": test}, Wishes(None, classes, settings.labels, None, None))
+    return called.describe(replace(data, description=replace(data.description, encoding=_encoding(x))))
+
+
+def _as_pairs(table: Any, x: str | Sequence[str], y: str, numbers: Mapping[str, int]) -> Any:
+    """Return a split of Hugging Face whose rows have only the input and the label, after its own transform."""
+    form = table.format
+    columns = form["columns"] if form["type"] == "custom" else None
+    transform = partial(_input_and_label, form["format_kwargs"].get("transform", dict), x, y, numbers)
+    return table.with_transform(transform, columns)
+
+
+def _input_and_label(
+    transform: Callable[[Any], Any], x: str | Sequence[str], y: str, numbers: Mapping[str, int], rows: Any
+) -> dict[str, Any]:
+    rows = {**rows, **transform(rows)}
+    inputs = rows[x] if isinstance(x, str) else [*zip(*(rows[column] for column in x), strict=True)]
+    labels = [numbers.get(label, label) if isinstance(label, str) else label for label in rows[y]]
+    return {"input": inputs, "label": labels}
+
+
+def _encoding(x: str | Sequence[str]) -> Encoding:
+    if isinstance(x, str):
+        return Encoding("frame_column", [InputColumn(x)])
+    return Encoding("frame", [InputColumn(str(column)) for column in x])
 
 
 def _of_two_splits(
@@ -84,30 +157,30 @@ def _of_arrays(
     found = {name: tables.split_of(splits, name) for name in (train, test)}
     if by_class := _has_classes(found[train], x, y, settings):
         _check_labelled(found[train], found[test], y, test)
-    called = class_names([table[y] for table in found.values() if tables.has(table, y)]) if by_class else {}
+    called = TextLabels()
+    if by_class:
+        trained, tested = (found[name][y] if tables.has(found[name], y) else () for name in (train, test))
+        called = text_labels(str(y), trained, tested, settings.letter_case)
     inputs = [x] if isinstance(x, str) else list(x)
     input_of = partial(read_input, columns=inputs)
-    label_of = partial(read_class, names=called, column=y) if by_class else np.asarray
+    label_of = partial(read_class, names=called.numbers, column=y) if by_class else np.asarray
     parts, pixels = [], x if len(x) > MANY_INPUTS and not isinstance(x, str) else ()
     for name in (train, test):
         rows = ((inputs, label, NO_COLUMNS) for inputs, label in tables.rows(found[name], x, y, name))
         read = read_examples(rows, f"{name}, row", input_of, label_of)
         parts.append(Read(tables.with_columns(read.examples, found[name], pixels), read.arguments))
-    warn_of_ids(parts)
-    notes = [f"tested on the split {test!r}"] * (test != names[1])
-    parts, numbers = _match_classes(parts, found, [y])
-    if numbers:
-        called, notes = numbers, [*notes, MATCHED]
-    return assembled(
+    data = assembled(
         parts[0].examples,
         parts[1].examples,
         "classes" if by_class else settings.labels,
         classes,
-        names=called,
-        encoding=Encoding("frame_column" if isinstance(x, str) else "frame", [InputColumn(str(one)) for one in inputs]),
-        notes=notes,
+        names=called.names,
+        encoding=_encoding(x),
+        notes=[f"tested on the split {test!r}"] * (test != names[1]),
         remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}"),
     )
+    data = called.describe(data).with_doubts(*doubts_of_ids(parts))
+    return with_compared_names(data, _declared_classes(parts, found, [y]))
 
 
 def _has_classes(train: Any, x: str | Sequence[str], y: str, settings: TextSettings) -> bool:
@@ -125,17 +198,17 @@ def _has_classes(train: Any, x: str | Sequence[str], y: str, settings: TextSetti
     return True
 
 
-def _match_classes(
+def _declared_classes(
     reads: Sequence[Read], splits: Mapping[str, Any], columns: Sequence[str], tested: Labels | None = None
-) -> tuple[list[Read], dict[str, int]]:
-    """Apply `match_classes` to the training split and the `tested` rows of the other, unless both are one."""
+) -> dict[str, Sequence[str]]:
+    """Return the class names of the training split and of the `tested` rows of the other, unless both are one."""
     if len(splits) < 2:
-        return [*reads], {}
+        return {}
     declared = {}
     for (name, table), read, rows in zip(splits.items(), reads, (None, tested), strict=True):
         rows = np.arange(len(read.examples)) if rows is None else rows
         declared[name] = declared_classes(table, rows, read.examples.y, columns)
-    return match_classes(reads, declared)
+    return declared
 
 
 def _with_names(data: DataSet, splits: Sequence[Any], x: str | Sequence[str]) -> DataSet:
@@ -194,10 +267,8 @@ def _of_texts(
         tested = _short_texts(test, settings.longest, names[-1])
         test = replace(test, rows=[test.rows[row] for row in tested])
         parts, form = padded_texts([train, test], 1, replace(settings, inputs=inputs))
-        parts, numbers = _match_classes(parts, {name: splits[name] for name in names}, labels, tested)
-        if numbers:
-            form = replace(form, names=numbers, notes=(*form.notes, MATCHED))
-        return of_parts(parts[0], parts[1], classes, form, tokens=True)
+        declared = _declared_classes(parts, {name: splits[name] for name in names}, labels, tested)
+        return with_compared_names(of_parts(parts[0], parts[1], classes, form, tokens=True), declared)
 
     if len(read) == 1:
         return _with_test(read[0], padded)

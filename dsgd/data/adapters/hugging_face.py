@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import InitVar, dataclass, replace
+from dataclasses import InitVar, dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import islice
 from pathlib import Path
@@ -20,9 +20,12 @@ from dsgd.data.adapters.hub import open_splits
 from dsgd.data.changes import Versions
 from dsgd.data.conversion.labels import Kind
 from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
+from dsgd.data.conversion.spellings import LetterCase
+from dsgd.data.conversion.text_labels import check_letter_case
 from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
 from dsgd.data.examples import DataSet, Pixels
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version
@@ -49,6 +52,8 @@ class HuggingFace(Downloadable):
     - `test`: the test split; by default test, validation or valid, or a random tenth of the only split
     - `labels`: the kind of the labels, as in `from_torch`
     - `size`: resize images to this height and width
+    - `validation`: use a validation split beside the test split; false leaves it out
+    - `letter_case`: auto takes the labels yes and Yes for one, and asks about a and A; ignore joins these; keep none
     - `download`: download the data set if it is not in the cache
     """
 
@@ -62,12 +67,15 @@ class HuggingFace(Downloadable):
     labels: Kind = "auto"
     size: int | None = None
     download: InitVar[bool] = False
+    validation: bool = field(default=True, kw_only=True, metadata={FIRST_VALUE: True})
+    letter_case: LetterCase = field(default="auto", kw_only=True, metadata={FIRST_VALUE: "auto"})
 
     def __post_init__(self, download: bool) -> None:
         self._permit(download)
         object.__setattr__(self, "path", str(self.path))
         if isinstance(self.x, list):
             object.__setattr__(self, "x", tuple(self.x))
+        check_letter_case(self.letter_case)
         if not self.path:
             raise bad_value("path", self.path, "a name on the Hub, or a folder")
         if self.size is not None and not 1 <= self.size <= LARGEST_SIZE:
@@ -101,7 +109,9 @@ def _convert(spec: HuggingFace, splits: Mapping[str, Any]) -> DataSet:
     x = spec.x or (images[0] if len(images) == 1 else USUAL_X)
     y = _label_column(spec, splits[spec.train].features)
     _check_default_columns(spec, splits, images, y)
-    read = partial(from_hugging_face, x=x, y=y, train=spec.train, test=spec.test, labels=spec.labels)
+    read = partial(
+        from_hugging_face, x=x, y=y, train=spec.train, test=spec.test, labels=spec.labels, letter_case=spec.letter_case
+    )
 
     if x in images:
         with suppress(_HasColour):
@@ -143,7 +153,7 @@ def _used_splits(spec: HuggingFace, splits: Mapping[str, Any]) -> dict[str, Any]
     test = frames.tested_on(splits, spec.test)
     used = {name: frames.split_of(splits, name) for name in (spec.train, test)}
     validation = frames.validated_by(splits, spec.train, test)
-    if validation and {*splits[validation].column_names} >= {*used[test].column_names}:
+    if spec.validation and validation and {*splits[validation].column_names} >= {*used[test].column_names}:
         used[validation] = splits[validation]
     return used
 

@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, islice
 from typing import Any
 
+import numpy as np
+
 from dsgd.data.adapters.frames import is_table, with_columns
 from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import MATCHED, declared_classes, match_classes
-from dsgd.data.conversion.class_numbers import common_numbers
+from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data.conversion.class_numbers import common_numbers, with_class_names
 from dsgd.data.conversion.items import examples_in, items_of, shown
 from dsgd.data.conversion.labels import check_kind, kind_of
-from dsgd.data.conversion.loaders import keeps_order
+from dsgd.data.conversion.loaders import keeps_order, without_idle_loader
 from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.padding import TextForm, TextSettings, padded_texts
+from dsgd.data.conversion.single_pass import one_draw_doubts
 from dsgd.data.conversion.stacking import Read, owned, read_examples
 from dsgd.data.conversion.token_labels import NOT_SHIFTED, SHIFTED_UNASKED
 from dsgd.data.conversion.token_rows import has_tokens, pad_id_of_collator, token_rows
 from dsgd.data.conversion.values import EXACT, check_ids
+from dsgd.data.conversion.whole_arrays import holds_arrays, read_arrays
 from dsgd.data.examples import DataSet
 from dsgd.errors import InputError, bad_value
 
@@ -35,10 +38,12 @@ def of_torch(
     settings: TextSettings,
     tokens: bool | None,
     limit: int | None,
+    one_draw: bool,
 ) -> tuple[DataSet, ...]:
     """Return the data set of sources by their names: "train" and "test", or "trains[0]" and so on for each replica.
 
     If its labels are the input tokens and stay unshifted, a second data set follows, for a causal language model.
+    Random sources cause a doubt, unless the user has asked for `one_draw`.
     """
     check_kind(settings.labels)
     if isinstance(settings.inputs, str):
@@ -57,24 +62,34 @@ def of_torch(
         each, form = padded_texts(splits, len(trains), settings)
         tokens = tokens is not False
     else:
-        each = [
-            read_examples(examples_in(items, name, settings.inputs), _counting(name, sources[name]))
-            for name, items in streams.items()
-        ]
+        each = [_read(name, sources[name], streams[name], origins[name], settings, limit) for name in sources]
         form = TextForm(settings.labels)
     declared = {}
     for place, (name, source) in enumerate(sources.items()):
         declared[name] = declared_classes(source, origins[name].rows, each[place].examples.y)
-    each, numbers = match_classes(each, declared, len(trains))
-    if numbers:
-        form = replace(form, names=numbers, notes=(*form.notes, MATCHED))
+    doubts = []
+    if not one_draw:
+        for name, origin in origins.items():
+            doubts += one_draw_doubts(name, origin.draws, trains=name in trains)
     readings = [_joined(each, form, trains, tests, classes, tokens, limit)]
     if NOT_SHIFTED in form.notes:
         with suppress(InputError):  # labels that cannot be shifted have one reading
             each, form = padded_texts(splits, len(trains), replace(settings, labels="next_token"))
             form = replace(form, notes=(SHIFTED_UNASKED, *form.notes))
             readings.append(_joined(each, form, trains, tests, classes, tokens, limit))
+    readings = [with_compared_names(data, declared, len(trains)).with_doubts(*doubts) for data in readings]
     return tuple(with_origins(data, [origins[name] for name in trains]) for data in readings)
+
+
+def _read(
+    name: str, source: Any, items: Iterable[Any], origin: Origin, settings: TextSettings, limit: int | None
+) -> Read:
+    """Convert a source that holds arrays at once, and any other by its `items`."""
+    dataset = without_idle_loader(source)
+    if settings.inputs is None and holds_arrays(dataset) and (read := read_arrays(dataset, limit)):
+        origin.rows, origin.size = np.arange(len(read.examples)), len(dataset)
+        return read
+    return read_examples(examples_in(items, name, settings.inputs), _counting(name, source))
 
 
 def _counting(name: str, source: Any) -> str:
@@ -97,14 +112,11 @@ def _joined(
         if is_table(source) and limit is None:  # its transform or format may hide columns
             each[j] = replace(each[j], examples=with_columns(each[j].examples, source, [*each[j].examples.columns]))
     labelled = ((name, source, one.examples.y) for (name, source), one in zip(sources.items(), each, strict=True))
-    names = common_numbers(labelled)
+    names, doubts = common_numbers(labelled)
     train = each[0] if "train" in trains else owned(each[: len(trains)], [*trains])
     test = each[-1] if "test" in tests else owned(each[len(trains) :], [*tests])
     each.clear()  # as large as the examples
-    data = of_parts(train, test, classes, form, tokens)
-    if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:
-        data = replace(data, description=replace(data.description, classes=tuple(sorted(names, key=names.__getitem__))))
-    return data
+    return with_class_names(of_parts(train, test, classes, form, tokens), names).with_doubts(*doubts)
 
 
 def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, tokens: bool | None) -> DataSet:
@@ -117,18 +129,19 @@ def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, token
         tokens = first.kind == "long" and kind_of(train.examples.y, form.labels) == "positions"
     elif tokens and not several and (train.examples.x % 1).any():
         raise bad_value("tokens", tokens, "inputs that are whole numbers with it, of another type than uint8")
+    doubts = []
     if tokens and not several:
         check_ids(train.examples.x, "train")
         check_ids(test.examples.x, "test")
     elif not several:
-        warn_of_ids([train, test])
+        doubts = doubts_of_ids([train, test])
     gaps = "say classes={classes}, or labels='numbers' for a regression"
-    return assembled(
+    data = assembled(
         train.examples,
         test.examples,
         form.labels,
         classes,
-        names=form.names,
+        names=form.classes.names,
         tokens=tokens and not several,
         arguments=several,
         notes=form.notes,
@@ -136,6 +149,7 @@ def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, token
         form={"pad_id": form.pad_id, "open_padding": form.open_padding, "trims": form.trims},
         name_of=(train.name_of, test.name_of),
     )
+    return form.classes.describe(data).with_doubts(*doubts)
 
 
 def input_remedy(train: Read) -> str:
@@ -143,12 +157,10 @@ def input_remedy(train: Read) -> str:
     return f"{STANDARDISE}, unless the model does" if train.arguments[0].kind == "float" else ""
 
 
-def warn_of_ids(parts: Sequence[Read]) -> None:
-    """Warn of whole numbers that float32 has rounded: a model may make ids of them again."""
+def doubts_of_ids(parts: Sequence[Read]) -> list[str]:
+    """Return a doubt about whole numbers that float32 has rounded: a model may make ids of them again."""
     whole = [part.examples.x for part in parts if part.arguments[0].kind == "long"]
-    if any(max(x.max(), -x.min()) >= EXACT for x in whole):
-        warnings.warn(
-            f"got inputs with whole numbers from {EXACT} on, which float32 rounds, so that neighbours fall together; "
-            "number ids from 0 on, and give other inputs as floats",
-            stacklevel=5,
-        )
+    if all(max(x.max(), -x.min()) < EXACT for x in whole):
+        return []
+    wanted = "ids that are numbered from 0 on, or floats if the inputs are quantities"
+    return [f"task: got inputs with whole numbers from {EXACT} on, which float32 rounds; expected {wanted}"]

@@ -1,13 +1,11 @@
-"""Match the classes of Hugging Face data sets by the names of their `ClassLabel`.
+"""Compare the names of the `ClassLabel` of Hugging Face data sets.
 
 `class_encode_column` numbers the names that it finds. Where a split or a client lacks a class, the later ones shift.
 """
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -15,10 +13,10 @@ import numpy as np
 from dsgd.data.conversion.items import LABELS
 from dsgd.data.conversion.labels import Array
 from dsgd.data.conversion.loaders import is_loader
-from dsgd.data.conversion.stacking import Read
+from dsgd.data.examples import DataSet
 from dsgd.errors import InputError
 
-MATCHED = "classes matched by name"  # the note of such data
+MATCHED = "the ClassLabel names differ"  # the note of data whose classes the user has to match
 
 
 def declared_classes(source: Any, rows: Array, labels: Array, columns: Sequence[str] = LABELS) -> Sequence[str]:
@@ -50,13 +48,13 @@ def _concatenated_classes(source: Any, rows: Array, labels: Array) -> Sequence[s
         inside = (end - len(part) <= rows) & (rows < end)
         if inside.any():
             declared.append(declared_classes(part, rows[inside] - (end - len(part)), labels[inside]))
-    if numbers := common_classes(declared, len(declared)):
+    if numbers := _common_classes(declared, len(declared)):
         remedy = f"the same numbers in all, such as {numbers}: apply align_labels_with_mapping"
         raise InputError(f"task: got a ConcatDataset whose parts have other ClassLabel names; expected {remedy}")
     return max(declared, key=len, default=())
 
 
-def common_classes(declared: Iterable[Sequence[str]], trained: int) -> dict[str, int]:
+def _common_classes(declared: Iterable[Sequence[str]], trained: int) -> dict[str, int]:
     """Return a number for each class name; nothing if the sources' own numbers agree.
 
     The first source keeps its numbers, and further names follow. The first `trained` sources are for training.
@@ -71,24 +69,14 @@ def common_classes(declared: Iterable[Sequence[str]], trained: int) -> dict[str,
     return numbers if differs else {}
 
 
-def match_classes(
-    reads: Sequence[Read], declared: Mapping[str, Sequence[str]], trained: int = 1
-) -> tuple[list[Read], dict[str, int]]:
-    """Return what was read from each source with the numbers of `common_classes`, and these numbers."""
-    numbers = common_classes(declared.values(), trained)
-    matched, moved = [], []
-    for read, (source, names) in zip(reads, declared.items(), strict=True):
-        new = np.array([numbers.get(name, number) for number, name in enumerate(names)], np.int64)
-        if not np.array_equal(new, np.arange(len(names))):
-            y = read.examples.y
-            read = replace(read, examples=replace(read.examples, y=np.where(y < 0, y, new[y.clip(min=0)])))
-            moved.append(source)
-        matched.append(read)
-    if moved:
-        warnings.warn(
-            f"{moved[0]}: got a ClassLabel with other names than {next(iter(declared))} has, so dsgd matches the "
-            "classes by name, in the order of result.preprocessing.classes. If the numbers agree already, give all the "
-            "same ClassLabel by cast_column",
-            stacklevel=4,
-        )
-    return matched, numbers
+def with_compared_names(data: DataSet, declared: Mapping[str, Sequence[str]], trained: int = 1) -> DataSet:
+    """Return the data, with a doubt if the class names of its sources disagree. The first `trained` are trained on."""
+    numbers = _common_classes(declared.values(), trained)
+    for source, names in declared.items():
+        if moved := [name for number, name in enumerate(names) if numbers.get(name, number) != number]:
+            return data.with_notes(MATCHED).with_doubts(
+                f"{source}: got a ClassLabel with the number {names.index(moved[0])} for {moved[0]!r}; expected "
+                f"{numbers[moved[0]]}, since all splits and clients must number their classes alike: renumber them by "
+                "align_labels_with_mapping, or, if the numbers agree already, give all one ClassLabel by cast_column"
+            )
+    return data

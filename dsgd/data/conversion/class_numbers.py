@@ -5,14 +5,15 @@ torchvision's ImageFolder numbers the folders that it finds. Where one split lac
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 
 from dsgd.data.conversion.labels import Array
 from dsgd.data.conversion.loaders import is_loader
+from dsgd.data.examples import DataSet
 from dsgd.errors import InputError
 
 REMEDY = (
@@ -21,8 +22,8 @@ REMEDY = (
 )
 
 
-def common_numbers(splits: Iterable[tuple[str, Any, Array]]) -> dict[str, int]:
-    """Return the number of each named class; nothing if no split names them.
+def common_numbers(splits: Iterable[tuple[str, Any, Array]]) -> tuple[dict[str, int], list[str]]:
+    """Return the number of each named class, if a split names them, and a doubt if one number has two names.
 
     Args:
         splits: The name of each split, its source as the user gave it, and the labels that it yielded.
@@ -32,7 +33,7 @@ def common_numbers(splits: Iterable[tuple[str, Any, Array]]) -> dict[str, int]:
     """
     numbers: dict[str, tuple[int, str]] = {}
     names: dict[int, tuple[str, str]] = {}
-    renamed = ""
+    doubts: list[str] = []
     for split, source, labels in splits:
         for name, number in _named(source, labels):
             first, there = numbers.setdefault(name, (number, split))
@@ -40,14 +41,19 @@ def common_numbers(splits: Iterable[tuple[str, Any, Array]]) -> dict[str, int]:
                 got = f"the number {number} for the class {name!r}"
                 raise InputError(f"{split}: got {got}; expected {first}, as in {there}: {REMEDY}")
             other, there = names.setdefault(number, (name, split))
-            if other != name and there != split:
-                renamed = (
-                    renamed or f"{split}: got the class {name!r} as number {number}, which is {other!r} in {there}"
+            if other != name and there != split and not doubts:
+                doubts.append(
+                    f"{split}: got the class {name!r} as number {number}; expected {other!r}, as in {there}: if they "
+                    f"are one class, give both data sets the same class_to_idx; if they are two, {REMEDY}"
                 )
-    # Folders may be called in two ways and mean the same, as cats and cat do.
-    if renamed:
-        warnings.warn(f"{renamed}; dsgd takes them for one class; if they are two, {REMEDY}", stacklevel=3)
-    return {name: number for number, (name, _) in names.items()}
+    return {name: number for number, (name, _) in names.items()}, doubts
+
+
+def with_class_names(data: DataSet, numbers: Mapping[str, int]) -> DataSet:
+    """Return the data with the names of `common_numbers`, if every class has one."""
+    if data.targets != "classes" or sorted(numbers.values()) != [*range(data.classes)]:
+        return data
+    return replace(data, description=replace(data.description, classes=tuple(sorted(numbers, key=numbers.__getitem__))))
 
 
 def _named(source: Any, labels: Array) -> Iterator[tuple[str, int]]:

@@ -12,13 +12,13 @@ import numpy as np
 
 from dsgd.data.columns import is_value, plain_value
 from dsgd.data.conversion.labels import Array
-from dsgd.data.conversion.loaders import adds_nothing, is_loader, is_stream, one_pass
+from dsgd.data.conversion.loaders import is_indexed, is_loader, is_stream, one_pass, without_idle_loader
 from dsgd.data.conversion.origins import Origin
 from dsgd.data.conversion.single_pass import (
     ANOTHER_SEED,
-    check_indexed,
-    check_loader,
-    check_stream,
+    draws_of_indexed,
+    draws_of_loader,
+    draws_of_stream,
     readable,
     signature,
 )
@@ -48,39 +48,40 @@ class _Generated:
         return self.function()
 
 
-def items_of(source: Any, name: str, limit: int | None = None, origin: Origin | None = None) -> Iterator[Any]:
-    """Yield the first `limit` examples as they are. Errors name the split, `name`.
+def returned_by(source: Any) -> Any:
+    """Return the data that a function returns; any other source as it is."""
+    if not callable(source) or hasattr(source, "__iter__") or hasattr(source, "__getitem__"):
+        return source
+    return _Generated(source) if isgeneratorfunction(source) else source()
 
-    Afterwards it fills in `origin`, and warns if further passes would give other examples.
-    """
-    if callable(source) and not (hasattr(source, "__iter__") or hasattr(source, "__getitem__")):
-        source = _Generated(source) if isgeneratorfunction(source) else source()
+
+def items_of(source: Any, name: str, limit: int | None = None, origin: Origin | None = None) -> Iterator[Any]:
+    """Yield the first `limit` examples as they are, and then fill in `origin`. Errors name the split, `name`."""
+    origin = origin or Origin()
+    source = without_idle_loader(returned_by(source))
     if isinstance(source, Mapping) and IDS in source:  # what a tokenizer returns for several texts
         source = _rows(source, name)
-    if is_loader(source) and adds_nothing(source):
-        source = source.dataset
     loads = is_loader(source)
-    streams = is_stream(source.dataset) if loads else not _is_indexed(source)
-    seen, count, texts = set[int](), 0, False
+    streams = is_stream(source.dataset) if loads else not is_indexed(source)
+    seen, count = set[int](), 0
     sampled = list[int]()
-    items = one_pass(source, name, sampled=sampled) if loads else _items(source, name)
+    items = one_pass(source, name, sampled=sampled, draws=origin.draws) if loads else _items(source, name)
     for item in islice(items, limit):
         yield item
-        count, texts = count + 1, isinstance(item, Mapping) and IDS in item
+        count += 1
         if streams:  # before the next item, for which a stream may use its arrays again
             seen.add(signature(item))
-    if origin is not None:
-        _fill_origin(origin, source.dataset if loads else source, sampled[:limit], count)
+    _fill_origin(origin, source.dataset if loads else source, sampled[:limit], count)
     if not streams:
-        (check_loader if loads else check_indexed)(source, name, texts)
+        origin.draws += draws_of_loader(source) if loads else draws_of_indexed(source)
     elif count != limit:  # who sets a limit knows that the stream has more
-        check_stream(one_pass(source, name, ANOTHER_SEED) if loads else source, seen, name)
+        origin.draws += draws_of_stream(one_pass(source, name, ANOTHER_SEED) if loads else source, seen)
 
 
 def _fill_origin(origin: Origin, dataset: Any, sampled: list[int], count: int) -> None:
     """Take a sampler's indices for the rows. Without one for each example, the rows are the order of reading."""
     origin.rows = np.array(sampled if len(sampled) == count else range(count), np.int64)
-    origin.size = max(len(dataset) if _is_indexed(dataset) else 0, int(origin.rows.max(initial=-1)) + 1)
+    origin.size = max(len(dataset) if is_indexed(dataset) else 0, int(origin.rows.max(initial=-1)) + 1)
     origin.rows[origin.rows < 0] += origin.size
 
 
@@ -124,15 +125,11 @@ def _rows(columns: Mapping[str, Any], name: str) -> list[dict[str, Any]]:
     return [dict(zip(columns, cells, strict=True)) for cells in zip(*columns.values(), strict=True)]
 
 
-def _is_indexed(source: Any) -> bool:
-    return hasattr(source, "__len__") and hasattr(source, "__getitem__") and not is_stream(source)
-
-
 def _items(source: Any, name: str) -> Iterator[Any]:
     if type(source).__name__.endswith("DataLoaderIter"):
         raise InputError(f"{name}: got a loader's iterator, whose items are mini-batches; expected the loader itself")
     if not isinstance(source, str | bytes):
-        if _is_indexed(source):
+        if is_indexed(source):
             return _by_index(source, name)
         if isinstance(source, Iterable):
             return iter(source)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import warnings
 from bdb import BdbQuit
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, MutableSequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
@@ -23,6 +22,27 @@ def is_loader(source: Any) -> bool:
 def is_stream(source: Any) -> bool:
     """True for an IterableDataset, of torch or of Hugging Face."""
     return any(kind.__name__ == "IterableDataset" for kind in type(source).__mro__)
+
+
+def is_indexed(source: Any) -> bool:
+    """True for anything with a length and items that is no stream."""
+    return hasattr(source, "__len__") and hasattr(source, "__getitem__") and not is_stream(source)
+
+
+def is_dataset(value: Any) -> bool:
+    """True for a Dataset of torch, and for any other indexed object but Python's containers, arrays and frames."""
+    from torch.utils.data import Dataset
+
+    if isinstance(value, Dataset):
+        return True
+    is_container = isinstance(value, str | bytes | tuple | range | MutableSequence | Mapping | type)
+    is_array = any(hasattr(type(value), method) for method in ("__array__", "toarray"))  # the latter is SciPy's
+    return is_indexed(value) and not is_container and not is_array
+
+
+def without_idle_loader(source: Any) -> Any:
+    """Return the data set of a loader that `adds_nothing`; any other source as it is."""
+    return source.dataset if is_loader(source) and adds_nothing(source) else source
 
 
 def adds_nothing(loader: Any) -> bool:
@@ -46,15 +66,17 @@ def _takes_all(order: Any, dataset: Any) -> bool:
     return type(order) in (data.SequentialSampler, data.RandomSampler) and len(order.data_source) == len(dataset)
 
 
-def one_pass(loader: Any, name: str, seed: int = 0, sampled: list[int] | None = None) -> Iterator[Any]:
+def one_pass(
+    loader: Any, name: str, seed: int = 0, sampled: list[int] | None = None, draws: list[str] | None = None
+) -> Iterator[Any]:
     """Yield the examples of one epoch, the same for the same `seed`. Errors name the split, `name`.
 
-    The indices that the loader's sampler draws are appended to `sampled`.
+    The indices that the loader's sampler draws are appended to `sampled`, and the cause of lost examples to `draws`.
     """
     import torch
 
     with drawing(seed, torch.device("cpu")):
-        for batch in _batches(loader, name, sampled):
+        for batch in _batches(loader, sampled, draws):
             try:
                 yield from [batch] if loader.batch_sampler is None else unbatched(batch)
             except TypeError, ValueError:
@@ -62,7 +84,7 @@ def one_pass(loader: Any, name: str, seed: int = 0, sampled: list[int] | None = 
                 raise InputError(f"{name}: got a collator whose batches cannot be split; expected {wanted}") from None
 
 
-def _batches(loader: Any, name: str, sampled: list[int] | None) -> Iterator[Any]:
+def _batches(loader: Any, sampled: list[int] | None, draws: list[str] | None) -> Iterator[Any]:
     """Yield the batches of one epoch, with the last one that `drop_last` would leave out."""
     complete, count = _completed(loader), 0
     try:
@@ -75,11 +97,9 @@ def _batches(loader: Any, name: str, sampled: list[int] | None) -> Iterator[Any]
         # If the loader itself has this batch too, the error is not about a short one.
         if complete is loader or next(islice(loader, count, None), None) is not None:
             raise
-        warnings.warn(
-            f"{name}: got a collator that fails on the short batch that drop_last leaves out ({error}), so its "
-            "examples are never used; let the collator take batches of any size",
-            stacklevel=2,
-        )
+        # In a fixed order, PyTorch never uses these examples either.
+        if draws is not None and type(loader.batch_sampler.sampler).__name__ != "SequentialSampler":
+            draws.append(f"a collator that fails on the short batch that drop_last leaves out ({error})")
 
 
 def _completed(loader: Any) -> Any:
@@ -95,7 +115,7 @@ def _completed(loader: Any) -> Any:
         order = data.SequentialSampler(order.data_source)
     if order is batches.sampler and not batches.drop_last:
         return loader
-    return _changed(loader, batch_sampler=data.BatchSampler(order, batches.batch_size, False), drop_last=False)
+    return changed_loader(loader, batch_sampler=data.BatchSampler(order, batches.batch_size, False), drop_last=False)
 
 
 def _recording(loader: Any, sampled: list[int] | None) -> Any:
@@ -105,7 +125,7 @@ def _recording(loader: Any, sampled: list[int] | None) -> Any:
     has_indices = type(loader) is data.DataLoader and loader.batch_sampler is not None and not is_stream(loader.dataset)
     if sampled is None or not has_indices:
         return loader
-    return _changed(loader, batch_sampler=_RecordingSampler(loader.batch_sampler, sampled))
+    return changed_loader(loader, batch_sampler=_RecordingSampler(loader.batch_sampler, sampled))
 
 
 @dataclass(frozen=True)
@@ -124,7 +144,8 @@ class _RecordingSampler:
         return batch
 
 
-def _changed(loader: Any, **attributes: Any) -> Any:
+def changed_loader(loader: Any, **attributes: Any) -> Any:
+    """Return a copy of the loader with other attributes."""
     # A DataLoader refuses to have these set. Persistent workers belong to the user's loader.
     changed = object.__new__(type(loader))
     vars(changed).update(vars(loader), **attributes, persistent_workers=False, _iterator=None)

@@ -16,10 +16,17 @@ from dsgd.errors import InputError
 
 @dataclass
 class Origin:
-    """The row of each example that was read from a source, and the number of rows that the source has."""
+    """The record of one pass over a source.
+
+    Args:
+        rows: The row of each example that was read.
+        size: The number of rows that the source has.
+        draws: The parts of the source that would give other examples in another pass, in words.
+    """
 
     rows: Labels = field(default_factory=lambda: np.zeros(0, np.int64))
     size: int = 0
+    draws: list[str] = field(default_factory=list)
 
 
 def with_origins(data: DataSet, origins: Sequence[Origin]) -> DataSet:

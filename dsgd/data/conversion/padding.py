@@ -14,7 +14,9 @@ import numpy as np
 from dsgd.data.columns import columns_of
 from dsgd.data.conversion.items import Several
 from dsgd.data.conversion.labels import Array, Kind, stacked
+from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.conversion.stacking import Read, by_column, read_examples, room_for_rows
+from dsgd.data.conversion.text_labels import TextLabels, check_letter_case, text_labels
 from dsgd.data.conversion.token_labels import (
     ANSWERS,
     DECODER_IDS,
@@ -26,7 +28,7 @@ from dsgd.data.conversion.token_labels import (
     next_tokens,
 )
 from dsgd.data.conversion.token_rows import TokenRow, TokenRows
-from dsgd.data.conversion.values import check_ids, class_names, read_input
+from dsgd.data.conversion.values import check_ids, read_input
 from dsgd.data.examples import Examples
 from dsgd.ensemble.kernels.arguments import IDS, MASK, Argument
 from dsgd.ensemble.kernels.criteria import IGNORED
@@ -51,6 +53,7 @@ class TextSettings:
         pad_id: The id that pads; by default it is found.
         of_table: True for the columns of a table, False for items that were written for a model.
         longest: The most tokens of a validation text, which must not widen the other splits; None for no limit.
+        letter_case: The spellings of a label that are one class.
     """
 
     labels: Kind
@@ -58,8 +61,10 @@ class TextSettings:
     pad_id: int | None = None
     of_table: bool = False
     longest: int | None = None
+    letter_case: LetterCase = field(default="auto", compare=False)
 
     def __post_init__(self) -> None:
+        check_letter_case(self.letter_case)
         if self.pad_id is not None and not (isinstance(self.pad_id, int | np.integer) and self.pad_id >= 0):
             raise bad_value("pad_id", self.pad_id, "the id of a token, as in tokenizer.pad_token_id")
 
@@ -69,7 +74,7 @@ class TextForm:
     """What became of the texts, beside their arrays. `DataSet` explains `pad_id`, `open_padding` and `trims`."""
 
     labels: Kind
-    names: Mapping[str, int] = field(default_factory=dict)
+    classes: TextLabels = field(default_factory=TextLabels)
     notes: tuple[str, ...] = ()
     pad_id: int | None = None
     open_padding: bool = False
@@ -105,7 +110,11 @@ def padded_texts(splits: Sequence[TokenRows], trained: int, settings: TextSettin
     mask = _padded([_mask_of(row, None if lengthened else settings.pad_id) for row in rows], False)
     ends = np.cumsum([len(split.rows) for split in splits])
     parts = [slice(end - len(split.rows), end) for split, end in zip(splits, ends, strict=True)]
-    y, classes = _labels(splits, parts, kind, inputs[IDS], mask)
+    labels, first_tested = [row.label for row in rows], ends[trained - 1]
+    classes = TextLabels()
+    if kind not in ("positions", "tokens", "next_token"):
+        classes = text_labels("label", labels[:first_tested], labels[first_tested:], settings.letter_case)
+    y = _labels(splits, parts, kind, inputs[IDS], mask, classes.numbers)
     _check_padding(splits, parts, kind, mask)
 
     by_position = kind in ("positions", "tokens", "next_token")
@@ -220,27 +229,26 @@ def _padded(cells: Sequence[Array], fill: int) -> Array:
 
 
 def _labels(
-    splits: Sequence[TokenRows], parts: Sequence[slice], kind: Kind, ids: Array, mask: Array
-) -> tuple[Array, dict[str, int]]:
-    """Return the labels of all splits in one array, and the number of each class that has a name."""
+    splits: Sequence[TokenRows], parts: Sequence[slice], kind: Kind, ids: Array, mask: Array, names: Mapping[str, int]
+) -> Array:
+    """Return the labels of all splits in one array. `names` has the class of each label that is a text."""
     labels = [row.label for split in splits for row in split.rows]
     if kind in ("positions", "tokens"):
-        return _padded(labels, IGNORED), {}
+        return _padded(labels, IGNORED)
     if kind != "next_token":
-        names = class_names([labels])
         numbered = [names.get(label, label) if isinstance(label, str) else label for label in labels]
         if names and not all(isinstance(label, str) for label in labels):
             raise InputError("labels: got names and numbers; expected names for all classes, or numbers")
         each = [stacked(numbered[part], split.at) for split, part in zip(splits, parts, strict=True)]
         if len(shapes := {one.shape[1:] for one in each}) > 1:
             raise InputError(f"labels: got the shapes {sorted(shapes)} in the splits; expected one shape")
-        return np.concatenate(each), names
+        return np.concatenate(each)
     shifted = []
     for split, part in zip(splits, parts, strict=True):
         own = [found for row in split.rows if (found := labels_of(row)) is not None]
         given = _padded([*own, ids[0]], IGNORED)[:-1] if own else None  # as wide as the texts of all splits
         shifted.append(next_tokens(ids[part], mask[part], given, split.at.split(",")[0]))
-    return np.concatenate(shifted), {}
+    return np.concatenate(shifted)
 
 
 def _check_padding(splits: Sequence[TokenRows], parts: Sequence[slice], kind: Kind, mask: Array) -> None:

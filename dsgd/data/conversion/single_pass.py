@@ -1,11 +1,10 @@
-"""Warn where one pass over a user's data is less than PyTorch would see over the epochs.
+"""Find out if one pass over a user's data is less than PyTorch would see over the epochs.
 
-dsgd reads the examples once. So it reads a few of them again, and draws a sampler's indices again, and compares.
+A few examples are read twice, and a sampler's indices are drawn twice. Each comparison returns what is random.
 """
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import islice
@@ -20,9 +19,7 @@ from dsgd.errors import ignoring_errors
 READ_AGAIN = 16  # examples, to see if a data set draws random numbers
 MOST_EPOCHS = 16  # draws for each example, after which a sampler is taken to have no end
 ANOTHER_SEED = 2**31 - 19  # than a user would have set for the first pass
-AUGMENT = "give them to the run's augment, which draws anew in every step"
-LAZY = f"say lazy=True, which reads the examples anew in every step, or {AUGMENT}"
-REPEAT = "for more draws of texts repeat their data set, as in ConcatDataset([texts] * 10)"  # lazy=True pads none
+SAMPLER = "a sampler that takes other examples in each epoch"
 
 
 def signature(item: Any) -> int:
@@ -42,47 +39,45 @@ def readable(value: Any) -> Any:
     return value.detach().cpu().float() if str(value.dtype) == "torch.bfloat16" else value.detach().cpu()
 
 
-def check_indexed(source: Any, name: str, texts: bool) -> None:
-    """Warn if an example of a data set differs when it is read twice."""
+def draws_of_indexed(source: Any) -> list[str]:
+    """Compare two reads of the first examples of a data set."""
     differs = False
     with _reading_again():
         differs = any(signature(source[i]) != signature(source[i]) for i in range(min(READ_AGAIN, len(source))))
-    if differs:
-        _warn_of_draws(name, "a data set with random transforms", REPEAT if texts else LAZY)
+    return ["a data set with random transforms"] if differs else []
 
 
-def check_stream(again: Iterable[Any], seen: Collection[int], name: str) -> None:
-    """Warn if a second pass begins with an example whose signature was not `seen`. Another order is no loss."""
+def draws_of_stream(again: Iterable[Any], seen: Collection[int]) -> list[str]:
+    """Compare the first examples of a second pass with the signatures that were `seen`. Another order is no loss."""
     differs = False
     with _reading_again():
         differs = any(signature(item) not in seen for item in islice(again, READ_AGAIN))
-    if differs:
-        _warn_of_draws(name, "a stream with random transforms, or new examples in each pass", AUGMENT)
+    return ["a stream with random transforms, or new examples in each pass"] if differs else []
 
 
-def check_loader(loader: Any, name: str, texts: bool) -> None:
-    """Warn if the loader of an indexed data set makes other batches of the same examples, or takes other examples."""
-    differs, first, second = False, set[Any](), set[Any]()
+def draws_of_loader(loader: Any) -> list[str]:
+    """Compare two batches of the same examples, and the examples of two epochs, for a loader of an indexed data set."""
+    draws = []
     with _reading_again():
         count = 0
         for indices in index_batches(loader):
-            differs = signature(collated(loader, indices)) != signature(collated(loader, indices))
+            if signature(collated(loader, indices)) != signature(collated(loader, indices)):
+                draws.append("a loader with random transforms in its data set or collator")
             count += np.size(indices)
-            if differs or count >= READ_AGAIN:
+            if draws or count >= READ_AGAIN:
                 break
     with _reading_again():
         most = MOST_EPOCHS * len(loader.dataset)
         first, second = ({*islice(_indices(index_batches(loader, later)), most)} for later in (False, True))
-    if differs:
-        _warn_of_draws(name, "a loader with random transforms in its data set or collator", REPEAT if texts else LAZY)
-    if first and second - first:
-        lazy = "" if texts else "say lazy=True, which draws mini-batches by a WeightedRandomSampler's weights, or "
-        warnings.warn(
-            f"{name}: got a sampler that takes other examples in each epoch, of which dsgd keeps one pass, about "
-            f"{len(first)} of the {len(loader.dataset)} examples; {lazy}give the loader's dataset, and balance "
-            "classes by loss=nn.CrossEntropyLoss(weight, reduction='none')",
-            stacklevel=2,
-        )
+        if first and second - first:
+            draws.append(SAMPLER)
+    return draws
+
+
+def one_draw_doubts(name: str, draws: Iterable[str], *, trains: bool) -> list[str]:
+    """Return the doubts about one pass over a source. Evaluation takes one draw of each example, lazy or not."""
+    wanted = "data that dsgd can draw anew in every step, or lazy=False in from_torch to keep one draw"
+    return [f"{name}: got {got}; expected {wanted}" for got in draws if trains or got == SAMPLER]
 
 
 def _indices(batches: Iterable[Any]) -> Iterator[Any]:
@@ -96,7 +91,3 @@ def _reading_again() -> Iterator[None]:
 
     with drawing(ANOTHER_SEED, torch.device("cpu")), ignoring_errors():
         yield
-
-
-def _warn_of_draws(name: str, got: str, remedy: str) -> None:
-    warnings.warn(f"{name}: got {got}, of which dsgd keeps one draw; {remedy}", stacklevel=2)

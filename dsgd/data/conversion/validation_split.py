@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from dsgd.data.conversion.class_labels import MATCHED
@@ -24,8 +25,8 @@ def validated_on(whole: DataSet, other: DataSet) -> DataSet:
         got, wanted = (kind[unlike[0]] for kind in reversed(kinds))
         raise KnobError("split", f"got the {unlike[0]} {got}; expected {wanted}, as the source has")
     if MATCHED in other.description.notes and MATCHED not in whole.description.notes:
-        description = replace(whole.description, classes=other.description.classes)
-        whole = replace(whole, description=description).with_notes(MATCHED)
+        whole = whole.with_notes(MATCHED)
+    whole = whole.with_doubts(*(re.sub("^test", "validation", doubt) for doubt in other.description.doubts))
     return replace(whole, classes=max(whole.classes, other.classes), validation=other.test)
 
 
@@ -37,7 +38,7 @@ def _kind(data: DataSet) -> dict[str, object]:
         "loss": data.criterion,
         "inputs": [argument.name for argument in data.arguments],
         "number of classes": None if data.open_classes else data.classes,
-        "classes": () if MATCHED in data.description.notes else data.description.classes,  # as in training
+        "classes": data.description.classes,
         "labels": "next_token" if data.shifted else "without a shift",
         "pad id": data.pad_id,
         "shape": [argument.shape for argument in data.arguments] or data.test.shape,

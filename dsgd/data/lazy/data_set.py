@@ -14,13 +14,13 @@ import numpy as np
 
 from dsgd.data.columns import Columns, columns_of
 from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import common_classes, declared_classes
-from dsgd.data.conversion.class_numbers import common_numbers
+from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data.conversion.class_numbers import common_numbers, with_class_names
 from dsgd.data.conversion.items import LABELS, row_of, shown
 from dsgd.data.conversion.labels import Array, Kind, check_kind, kind_of
+from dsgd.data.conversion.loaders import is_dataset
 from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.values import check_ids
-from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.lazy.digest import check_files_unchanged, read_data
 from dsgd.data.lazy.parts import DEEPEST, Part, is_of_hugging_face, part_of
@@ -79,7 +79,7 @@ def _candidates(dataset: Any, depth: int) -> Iterator[Any]:
                     yield [label for _, label in held[name]]
             yield from (held[name] for name in COLUMNS if name in held)
             for inner in (held.get(name) for name in WRAPPED if depth < DEEPEST):
-                if isinstance(inner, data.Dataset) or is_of_hugging_face(inner):
+                if is_dataset(inner):
                     yield from offered_labels(inner, depth + 1)
 
 
@@ -116,7 +116,6 @@ def _single_values(dataset: Any) -> list[str]:
 class Wishes:
     """The arguments of `from_torch` beside the data."""
 
-    lazy: bool
     workers: int | None
     classes: int | None
     labels: Kind
@@ -124,8 +123,6 @@ class Wishes:
     limit: int | None
 
     def __post_init__(self) -> None:
-        if not self.lazy:
-            raise bad_value("workers", self.workers, "lazy=True with it: other data are read once, into memory")
         if self.workers is not None and (type(self.workers) is not int or self.workers < 0):
             raise bad_value("workers", self.workers, "a number of processes, from 0 on")
         check_kind(self.labels)
@@ -165,11 +162,13 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
         )
         splits.append(split := _look_at(Reader(tuple(parts)), wishes))
         named += zip(sources, sources.values(), np.split(split.labels, split.reader.starts[1:-1]), strict=True)
-    _check_class_labels(splits, named)
     data = _assembled(splits[0], splits[1], wishes)
-    names = common_numbers(named)
-    if data.targets == "classes" and sorted(names.values()) == [*range(data.classes)]:
-        data = replace(data, description=Description(classes=tuple(sorted(names, key=names.__getitem__))))
+    names, doubts = common_numbers(named)
+    data = with_class_names(data, names).with_doubts(*doubts)
+    declared = {}
+    for part, (name, source, labels) in zip((*splits[0].reader.parts, *splits[1].reader.parts), named, strict=True):
+        declared[name] = declared_classes(source, part.indices, labels)
+    data = with_compared_names(data, declared, len(trains))
     trained, tested = (
         _examples(split, part, data, own)
         for split, part, own in zip(splits, (data.train, data.test), owned, strict=True)
@@ -186,17 +185,6 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
         digest.update(len(piece).to_bytes(8, "big") + piece)
     origins = [Origin(part.indices, len(part.dataset)) for part in splits[0].reader.parts]
     return with_origins(replace(data, train=trained, test=tested, sha256=digest.hexdigest()), origins)
-
-
-def _check_class_labels(splits: Sequence[_Split], named: Sequence[tuple[str, Any, Array]]) -> None:
-    """Raise KnobError if the sources' labels would need other numbers, which only data in memory can get."""
-    parts = [*splits[0].reader.parts, *splits[1].reader.parts]
-    declared = []
-    for part, (_, source, labels) in zip(parts, named, strict=True):
-        declared.append(declared_classes(source, part.indices, labels))
-    if numbers := common_classes(declared, len(splits[0].reader.parts)):
-        remedy = f"give all the same numbers, such as {numbers}, by align_labels_with_mapping"
-        raise bad_value("lazy", True, f"False for data sets whose ClassLabel names differ; or {remedy}")
 
 
 def _look_at(reader: Reader, wishes: Wishes) -> _Split:

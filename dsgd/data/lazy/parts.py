@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data.conversion.loaders import index_batches, is_loader, is_stream
+from dsgd.data.conversion.loaders import index_batches, is_dataset, is_indexed, is_loader
 from dsgd.data.conversion.single_pass import MOST_EPOCHS
+from dsgd.data.conversion.whole_arrays import Pairs
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.errors import InputError
 
@@ -51,8 +52,7 @@ def part_of(source: Any, name: str, limit: int | None, *, trains: bool, of_repli
     from torch.utils import data
 
     dataset = source.dataset if is_loader(source) else source
-    indexed = hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")
-    if not indexed or is_stream(dataset) or isinstance(dataset, str | bytes | dict):
+    if not is_indexed(dataset) or isinstance(dataset, str | bytes | dict):
         wanted = "a Dataset with __len__ and __getitem__, or a DataLoader of one, with lazy=True"
         raise InputError(f"{name}: got {type(dataset).__name__}; expected {wanted}: leave lazy out to read a stream")
     if not is_loader(source):
@@ -81,13 +81,29 @@ def part_of(source: Any, name: str, limit: int | None, *, trains: bool, of_repli
     return part
 
 
+def loader_of(part: Part, rows: list[int], *, weighted: bool) -> Any:
+    """Return a DataLoader of some rows of a part, with its collator and workers, and its weights if `weighted`."""
+    from torch.utils import data
+
+    sampler = None
+    if weighted and part.weights is not None:
+        sampler = data.WeightedRandomSampler(part.weights[rows].tolist(), len(rows))
+    return data.DataLoader(
+        data.Subset(part.dataset, part.indices[rows].tolist()),
+        sampler=sampler,
+        num_workers=part.workers,
+        collate_fn=part.collate,
+        multiprocessing_context=part.start_method,
+    )
+
+
 def _sampled(loader: Any, name: str, of_replica: bool) -> tuple[Indices, Weights | None]:
     """Return the examples that a loader takes over the epochs, and their weights if it takes some more often."""
     from torch.utils import data
 
     batches, count = loader.batch_sampler, len(loader.dataset)
     order: Any = batches.sampler if type(batches) is data.BatchSampler else None
-    if type(order) is data.WeightedRandomSampler:
+    if getattr(type(order), "__iter__", None) is data.WeightedRandomSampler.__iter__:
         weights = order.weights.double().cpu().numpy()
         if len(weights) > count:
             raise InputError(f"{name}: got a sampler with {len(weights)} weights; expected {count}, one an example")
@@ -135,16 +151,17 @@ def shallow_copy(dataset: Any, depth: int = 0) -> Any:
 
     A data set may open a file when it is first read. Workers that inherited it would share one position in that file.
     """
-    from torch.utils.data import Dataset
-
     kind = type(dataset)
-    if kind in (list, tuple) and dataset and isinstance(dataset[0], Dataset):
+    if kind is Pairs:
+        return dataset.listed
+    if kind in (list, tuple) and dataset and is_dataset(dataset[0]):
         return kind(shallow_copy(one, depth + 1) for one in dataset)
     if is_of_hugging_face(dataset):
         return copy(dataset)  # set_transform changes it in place
     has_slots = any(vars(base).get("__slots__") for base in kind.__mro__)
     plain = hasattr(dataset, "__dict__") and not has_slots and not hasattr(kind, "__del__")  # which would close files
-    if not plain or depth > DEEPEST or (depth and not isinstance(dataset, Dataset)):
+    is_data = is_dataset(dataset) and not callable(dataset)  # a sequence of transforms is indexed too
+    if not plain or depth > DEEPEST or (depth and not is_data):
         return dataset
     try:
         twin = object.__new__(kind)

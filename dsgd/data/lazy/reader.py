@@ -10,16 +10,17 @@ import os
 import pickle
 import random
 from bdb import BdbQuit
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import InitVar, dataclass, fields
 from functools import cached_property
 from itertools import groupby
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dsgd.data.conversion.items import Several, pair, row_of, shown
+from dsgd.data.conversion.items import LABELS, Several, is_words, pair, row_of, shown
 from dsgd.data.conversion.labels import Array, label_array
 from dsgd.data.conversion.loaders import unbatched
 from dsgd.data.lazy.parts import Part, shallow_copy
@@ -85,6 +86,10 @@ class Reader:
         return np.cumsum([0, *(len(part.indices) for part in self.parts)])
 
     @cached_property
+    def _indices(self) -> Indices:
+        return np.concatenate([part.indices for part in self.parts])
+
+    @cached_property
     def _datasets(self) -> list[Any]:
         return [shallow_copy(part.dataset) for part in self.parts]
 
@@ -99,10 +104,8 @@ class Reader:
         try:
             with open(os.devnull, "wb") as nowhere:
                 pickle.dump(given, nowhere)
-        except pickle.PicklingError, AttributeError:
-            from ray import cloudpickle
-
-            return _unpickled, (cloudpickle.dumps(given),)
+        except pickle.PicklingError, AttributeError, TypeError:
+            return _unpickled, (_by_value(given, self.parts[0].name),)
         return Reader, given  # for the caller's pickler: Ray's takes along the classes of the user's script
 
     def name_of(self, row: int) -> str:
@@ -153,23 +156,30 @@ class Reader:
                     mark_node(error, *request.node)
                 raise
         pairs = []
-        for row in request.rows.tolist():
+        for row, (place, index) in zip(request.rows.tolist(), self._located(request.rows), strict=True):
             _seed(stream_key(0, "measured", row))
-            x, y = self._batch(np.full(self.copies, row))[0]
+            x, y = self._of_part(place, [index] * self.copies)[0]
             pairs.append((x, np.argmax(np.asarray(y)) if self.blended and np.ndim(y) else y))
         return pairs
 
     def _batch(self, rows: Indices) -> list[tuple[Any, Any]]:
         """Return inputs and label of each row. Neighbours of one data set pass its collator together."""
-        pairs, places = [], self.starts.searchsorted(rows, "right") - 1
-        for place, members in groupby(zip(places.tolist(), rows.tolist(), strict=True), lambda one: one[0]):
-            part = self.parts[place]
-            indices = part.indices[np.array([row for _, row in members]) - self.starts[place]].tolist()
-            items = _items(self._datasets[place], indices, part.name)
-            if part.collate:
-                items = _collated(part, items, indices)
-            pairs += _split(items, indices, part.name)
+        pairs = []
+        for place, members in groupby(self._located(rows), itemgetter(0)):
+            pairs += self._of_part(place, [index for _, index in members])
         return pairs
+
+    def _located(self, rows: Indices) -> Iterator[tuple[int, int]]:
+        """Yield the place of each row's part, and the row's index in the data set of that part."""
+        places = self.starts.searchsorted(rows, "right") - 1
+        return zip(places.tolist(), self._indices[rows].tolist(), strict=True)
+
+    def _of_part(self, place: int, indices: list[int]) -> list[tuple[Any, Any]]:
+        part = self.parts[place]
+        items = _items(self._datasets[place], indices, part.name)
+        if part.collate:
+            items = _collated(part, items, indices)
+        return _split(items, indices, part.name)
 
     def _input(self, given: Any, row: int) -> Tensor:
         import torch
@@ -197,6 +207,17 @@ class Reader:
                 wanted = "a class by its number, or numbers, in the same shape for all examples"
                 raise InputError(f"{self.name_of(row)}: got the label {array.tolist()!r}; expected {wanted}")
         return np.stack(arrays)
+
+
+def _by_value(given: tuple[Any, ...], name: str) -> bytes:
+    from ray import cloudpickle
+
+    try:
+        return bytes(cloudpickle.dumps(given))
+    except (pickle.PicklingError, TypeError) as error:
+        got = f"a data set that cannot be sent to another process ({error})"
+        wanted = "one that opens its files at the first __getitem__, or lazy=False in from_torch to keep one draw"
+        raise InputError(f"{name}: got {got}; expected {wanted}") from None
 
 
 def _unpickled(given: bytes) -> Reader:
@@ -277,16 +298,21 @@ def _split(items: list[Any], indices: list[int], name: str) -> list[tuple[Any, A
     """Return inputs and label of each item. The usual ones are that already: small images feel each microsecond."""
     import torch
 
-    if all(type(item) is tuple and len(item) == 2 and type(item[1]) is int for item in items) and all(
-        isinstance(x, torch.Tensor) and x.dtype is torch.float32 and x.is_cpu and not x.requires_grad for x, _ in items
-    ):
-        return items
-    return [pair(_numeric(item), index, name) for item, index in zip(items, indices, strict=True)]
+    pairs = []
+    for item, index in zip(items, indices, strict=True):
+        x, y = item if type(item) is tuple and len(item) == 2 else (None, None)
+        if type(y) is np.int64 or (type(y) is torch.Tensor and y.dtype is torch.int64 and not y.ndim):
+            y = int(y)
+        is_ready = isinstance(x, torch.Tensor) and x.dtype is torch.float32 and x.is_cpu and not x.requires_grad
+        pairs.append((x, y) if is_ready and type(y) is int else pair(_numeric(item), index, name))
+    return pairs
 
 
 def _numeric(item: Any) -> Any:
-    """Leave out the image and the texts that Hugging Face's transforms keep beside their `pixel_values`."""
-    if not isinstance(item, Mapping) or "pixel_values" not in item:
+    """Leave out a mapping's texts, and the image that Hugging Face's transforms keep beside their `pixel_values`."""
+    if not isinstance(item, Mapping):
         return item
-    raw = [key for key, value in item.items() if isinstance(value, str) or type(value).__module__.startswith("PIL.")]
+    raw = [key for key, value in item.items() if is_words(value) and key not in LABELS]
+    if "pixel_values" in item:
+        raw += [key for key, value in item.items() if type(value).__module__.startswith("PIL.")]
     return {key: value for key, value in item.items() if key == "pixel_values" or key not in raw}

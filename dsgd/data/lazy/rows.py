@@ -69,7 +69,8 @@ class Source:
             first = int(wrong.argmax()) if read.shape == rows.shape else 0
             raise InputError(
                 f"{self.reader.name_of(rows[first])}: got the label {read[first]}; expected "
-                f"{self.labels[rows[first]]}, as the data set's targets, labels or samples say: mend or rename these"
+                f"{self.labels[rows[first]]}, as the data set's targets, labels or samples say: mend or rename these, "
+                "or say lazy=False in from_torch"
             )
 
 

@@ -41,8 +41,8 @@ def test_nodes_are_called_as_in_their_file(tmp_path):
     (tmp_path / "g.edgelist").write_text("Actor 1\tActor 10\nActor 10\tActor 2\n")
     (tmp_path / "plain.edgelist").write_text("0 1\n1 2\n")
     found = facts(named_topology(str(tmp_path / "g.edgelist"), None, "auto", [], 0, False))
-    assert found["nodes"] == ["Actor 1", "Actor 10", "Actor 2"]
-    assert "0 = Actor 1, 1 = Actor 10, 2 = Actor 2" in described(found)
+    assert found["nodes"] == ["Actor 1", "Actor 2", "Actor 10"]
+    assert "0 = Actor 1, 1 = Actor 2, 2 = Actor 10" in described(found)
     assert "nodes" not in facts(named_topology(str(tmp_path / "plain.edgelist"), None, "auto", [], 0, False))
 
 

@@ -102,10 +102,10 @@ def test_index_lists_mean_the_rows_of_the_file(test, held_out):
     assert corrections_for(run) == ["index lists mean a table's rows"]
 
 
-def test_index_lists_that_may_count_the_training_examples_cause_a_warning():
+def test_index_lists_that_may_count_the_training_examples_are_refused():
     Path("lists.json").write_text(json.dumps([[*range(10)], [*range(10, 19)]]))
     run = Run(task=Task(Table(write()), IndexLists("lists.json")), n=2, batch_size=2)
-    with pytest.warns(UserWarning, match="they mean the data's rows"):
+    with pytest.raises(ValueError, match="counts=examples or"):
         check(run)
 
 

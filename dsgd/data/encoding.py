@@ -9,7 +9,8 @@ from typing import Any, Literal
 import numpy as np
 
 from dsgd.data.columns import Array
-from dsgd.data.conversion.spellings import LetterCase
+
+LetterCase = Literal["auto", "ignore", "keep"]
 
 
 @dataclass(frozen=True)

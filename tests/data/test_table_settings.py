@@ -6,7 +6,7 @@ import shlex
 import subprocess
 import sys
 import tracemalloc
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
@@ -109,6 +109,14 @@ def test_index_lists_that_may_count_the_training_examples_are_refused():
         check(run)
 
 
+@dataclass(frozen=True)
+class Loaded:
+    data: object
+
+    def load(self):
+        return self.data
+
+
 def test_index_lists_do_not_follow_rows_that_a_wrapper_may_have_moved():
     lists = [[*range(10)], [*range(10, 24)]]
     Path("lists.json").write_text(json.dumps(lists))
@@ -116,8 +124,11 @@ def test_index_lists_do_not_follow_rows_that_a_wrapper_may_have_moved():
     run, data = Run(task=Task(source, IndexLists("lists.json")), n=2, batch_size=2), source.load()
     x, y = data.train.x[::-1], data.train.y[::-1]
     for train in (replace(data.train, x=x, y=y), type(data.train)(x, y).subset(slice(None))):
-        with pytest.warns(UserWarning, match="count the training examples, not the table's rows"):
-            assert [share.tolist() for share in sampler_of(run, replace(data, train=train)).shards] == lists
+        moved = replace(data, train=train)
+        assert [share.tolist() for share in sampler_of(run, moved).shards] == lists
+        with pytest.raises(UserError, match=r"rows are unknown.*task\.partition\.counts=examples"):
+            check(replace(run, task=Task(Loaded(moved), IndexLists("lists.json"))))
+        check(replace(run, task=Task(Loaded(moved), IndexLists("lists.json", counts="examples"))))
     assert LabelNoise(InputNoise(source), 0.5).load().train.rows.tolist() == data.train.rows.tolist()
 
 
@@ -126,8 +137,9 @@ def test_a_stray_quote_does_not_swallow_rows_silently():
         Table(write(note=["ok", "ok", '"so', *["ok"] * 21])).load()
     with pytest.raises(UserError, match="line 2: got a quote that is open in line"):
         Table(write(note=['"so', *["long " * 2000] * 23])).load()
-    with pytest.warns(UserWarning, match="line 3: got a cell in quotes up to line 5"):
-        Table(write(note=["ok", '"', "ok", '"', *["ok"] * 20])).load()
+    file = write(note=["ok", '"', "ok", '"', *["ok"] * 20])
+    assert "line 3: got a cell in quotes up to line 5" in Table(file).load().description.doubts[0]
+    assert settled(write(), f"task.test={file}").line_breaks
     with pytest.raises(UserError, match="line 2: got a quote that is never closed"):
         graph_from_file(write('source,target,note\na,b,"so\nb,c,ok\nc,a,ok\n'))
     assert len(in_order(write(note=['"two\nlines"', '"spaced" ']))[1]) == 24

@@ -6,9 +6,8 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Literal
 
-LetterCase = Literal["auto", "ignore", "keep"]
+from dsgd.data.encoding import LetterCase as LetterCase
 
 MERGED = "spellings merged"  # begins the note, by which the stored runs on such data are recognised
 CLEAR_MAJORITY = 2 / 3

@@ -59,6 +59,7 @@ class Table:
     - `separator`: the sign between the cells; spaces means any run of spaces and tabs outside quotes
     - `letter_case`: auto takes yes and Yes for one value, and asks about a and A; ignore joins these too; keep none
     - `totals`: drop a last row that has the sums of the columns, or keep it as an example
+    - `line_breaks`: true if a cell in quotes has several lines that look like rows of the table
     """
 
     file: str
@@ -81,6 +82,7 @@ class Table:
     separator: Literal["auto", "spaces", "tab", "comma", "semicolon"] = "auto"
     letter_case: LetterCase = field(default="auto", kw_only=True, metadata={FIRST_VALUE: "auto"})
     totals: Literal["refuse", "drop", "keep"] = field(default="refuse", kw_only=True, metadata={FIRST_VALUE: "refuse"})
+    line_breaks: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
 
     _order = Order(train_shuffled=True)
 
@@ -152,6 +154,10 @@ def _read(spec: Table, wide: bool) -> DataSet:
             if not needs:
                 raise
             raise refusal(spec.file, [*needs, Need(f"with these settings, {error}", {})], given) from None
+    for table in tables:
+        if table.quote and not spec.line_breaks:
+            found = f"{table.quote} (if they are, remove the quotes)"
+            doubts.append(Need(found if table is tables[0] else f"{table.file}: {found}", {"line_breaks": True}))
     if needs or data is None:
         raise refusal(spec.file, [*needs, *doubts], given)
     for advice in doubts:

@@ -323,8 +323,8 @@ def _classes_of_numbers(
             f"got {one!r} and {other!r} in column {name!r}, which are counted apart (write them alike if they are one)"
         )
         values = replace(values, doubts=(Need(found, {"categories": (name,)}),))
-    if cell := next((cell for cell, text in called.items() if cell != text), None):
-        values = replace(values, notes=(f"{cell[:40]!r} is {called[cell][:40]!r} in column {name[:40]!r}",))
+    if other_form := next((cell for cell, text in called.items() if cell != text), None):
+        values = replace(values, notes=(f"{other_form[:40]!r} is {called[other_form][:40]!r} in column {name[:40]!r}",))
     return values
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Sequence
 from dataclasses import InitVar, dataclass, replace
 from functools import partial
@@ -122,15 +121,8 @@ class Rows(Examples):
         return replace(self, x=some.x, y=some.y, owners=some.owners, rows=rows, columns=some.columns)
 
     def listed_by(self, lists: IndexLists) -> IndexLists | ListedRows:
-        """Return the partition in which the numbers of the lists mean the file's rows. Warn if these are not known."""
-        if self.rows is not None:
-            return ListedRows(lists, self.rows, self.in_file)
-        warnings.warn(
-            f"{lists.file}: its numbers count the training examples, not the table's rows, since inputs and labels "
-            "were both replaced; choose examples with subset() to keep their rows, or make plain Examples",
-            stacklevel=2,
-        )
-        return lists
+        """Return the partition in which the numbers of the lists mean the file's rows, if these are known."""
+        return lists if self.rows is None else ListedRows(lists, self.rows, self.in_file)
 
 
 def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> tuple[DataSet | None, list[Need]]:

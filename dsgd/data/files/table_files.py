@@ -51,7 +51,8 @@ class Cells:
         named: False if the columns have numbers instead of names.
         vectors: The columns of a parquet file whose cells are lists or records.
         notes: The words for the data line on the lines that were skipped.
-        doubts: The reasons why the user may mean other rows.
+        doubts: The reasons why the user may mean other names.
+        quote: The finding of a cell in quotes that may have swallowed rows; empty if there is none.
     """
 
     file: str
@@ -62,6 +63,7 @@ class Cells:
     vectors: frozenset[str] = frozenset()
     notes: tuple[str, ...] = ()
     doubts: tuple[Need, ...] = ()
+    quote: str = ""
 
     def __len__(self) -> int:
         return len(self.lines)
@@ -226,11 +228,13 @@ def _lines(file: str, skip: int) -> Iterator[str]:
                 yield line.removesuffix("\n") if k >= skip else ""
 
 
-def _rows(lines: Iterable[str], separator: str, *, checked: bool = True) -> Iterator[tuple[int, list[str]]]:
+def _rows(
+    lines: Iterable[str], separator: str, *, checked: bool = True, doubts: list[str] | None = None
+) -> Iterator[tuple[int, list[str]]]:
     """Yield what `rows_of` does. As the separator, a space stands for any run of spaces and tabs."""
     if separator == " ":
         lines = (line.replace("\t", " ").strip() for line in lines)
-    return rows_of(lines, separator, checked=checked)
+    return rows_of(lines, separator, checked=checked, doubts=doubts)
 
 
 def _of_text(
@@ -239,7 +243,8 @@ def _of_text(
     skipped = skip or 0
     top = [*islice(_lines(file, skipped), skipped + SAMPLE)]
     separator = max(separators, key=lambda each: len(next(_rows(top, each, checked=False), (0, ()))[1]))
-    rows = _rows(_lines(file, skipped), separator)
+    quotes: list[str] = []
+    rows = _rows(_lines(file, skipped), separator, doubts=quotes)
     first, names = next(rows, (0, []))
     sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
     width = width_of(names, bool(header))
@@ -286,11 +291,12 @@ def _of_text(
         for piece, cells in zip(pieces, zip(*(row for _, row in some), strict=False), strict=False):
             piece.append("\n".join(cells))
     texts = ["\n".join(pieces.pop()) for _ in range(width)][::-1]
+    quote = quotes[0].partition("; expected")[0] if quotes else ""
     if header:
-        return Cells(file, _by_name(names, texts), lines, separator, doubts=doubts)
+        return Cells(file, _by_name(names, texts), lines, separator, doubts=doubts, quote=quote)
     while not texts[-1].strip():  # a separator at the end of each line
         texts.pop()
-    return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False)
+    return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False, quote=quote)
 
 
 def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:

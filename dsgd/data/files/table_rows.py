@@ -59,6 +59,8 @@ def table_inputs(encoding: Encoding, rows: Path | Mapping[str, Sequence[Any]], d
 def _file_cells(path: Path, layout: TableLayout, skip: int | None) -> Cells:
     file, wanted = str(path), (layout.label, *layout.names)
     table = read_cells(file, wanted, header=layout.header, skip=skip, separator=layout.separator, of_test=True)
+    if table.quote:
+        warnings.warn(f"{file}: {table.quote}; if they are, remove the quotes", stacklevel=5)
     if table.named:
         return table
     names = names_by_position(layout, len(table.columns))

@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dsgd.data.files.table_advice import refusal, spelling_need
+from dsgd.data.files.table_examples import Rows
 from dsgd.data.files.table_files import column_spellings
 from dsgd.data.groups import column_of
+from dsgd.data.partition import IndexLists
 from dsgd.errors import InputError
 from dsgd.training.provenance.fingerprint import data_sources
+from dsgd.training.task import counting_rows
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run
@@ -24,3 +27,11 @@ def refuse_doubts(run: Run) -> None:
         doubt = column_spellings(run.task.data.load().train.columns, column).doubt
         if doubt:
             raise refusal("task.partition.by", [spelling_need(doubt)], {})
+    lists = run.task.partition
+    if isinstance(lists, IndexLists) and lists.counts != "examples":
+        data = run.task.data.load()
+        if isinstance(data.train, Rows) and counting_rows(lists, data) is lists:
+            raise InputError(
+                f"{lists.file}: got lists for a table whose rows are unknown, since inputs and labels were both "
+                "replaced; expected examples that subset() has chosen, or task.partition.counts=examples"
+            )

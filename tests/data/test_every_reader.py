@@ -394,7 +394,7 @@ def as_0_6():
 
 def listed_fifth():
     Path("lists.json").write_text(json.dumps([[*range(20)], [*range(20, 48)]]))
-    return run_on(dsgd.Task((X, Y), IndexLists("lists.json")))
+    return run_on(dsgd.Task((X, Y), IndexLists("lists.json", counts="rows")))
 
 
 CORRECTED = {

@@ -35,7 +35,7 @@ SMALL = {
 def files(dsgd_command):
     shutil.copy(RELEASED / "patients.csv", ".")
     shutil.copytree(RELEASED / "table", "table")
-    Path("lists.json").write_text(json.dumps([[*range(15)], [*range(15, 30)]]))
+    Path("lists.json").write_text(json.dumps([[*range(15)], [*range(45, 60)]]))
 
 
 def stored(run, folder="old", every=1):
@@ -97,7 +97,6 @@ def test_seeds_of_two_releases_differ_in_the_seed_alone(dsgd_command):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*lists.json")
 def test_wrong_index_lists_open_warn_and_do_not_continue(dsgd_command, capsys):
     run = stored(dsgd.Run(task=TABLE | LISTS, **SMALL))
     wrong = "dsgd 0.2.0, whose numbers were wrong (index_lists"

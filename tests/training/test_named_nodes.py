@@ -222,6 +222,9 @@ def test_letter_case_reaches_a_graph_file_and_its_edges_from_the_command(dsgd_co
     words = ["task=digits", "topology=g.csv", "network=wan", "network.latency=edges", "steps=1"]
     with pytest.raises(UserError, match=r"expected topology\.graph\.letter_case=ignore"):
         dsgd.load_config({}, words)
+    with pytest.raises(UserError, match="letter_case=ignore"):
+        dsgd.clock(dsgd.Run(topology="g.csv"), "lan")
+    assert "-p graph.letter_case=keep" in str(dsgd_command("topology", "show", "random_matching", "--graph", "g.csv"))
     run = dsgd.load_config({}, [*words, "topology.graph.letter_case=ignore"])
     assert run.network.speeds(3).latency[0].tolist() == [0, 1, 3]
     assert run.with_settings(lr=0.5).n == 3

@@ -63,7 +63,6 @@ def test_a_damaged_first_edge_is_no_title(first, tmp_path):
         graph_from_file(tmp_path / "g.csv")
 
 
-@pytest.mark.filterwarnings("ignore:.*look like rows")
 def test_a_quote_that_takes_rows_into_its_cell_is_refused(tmp_path):
     (tmp_path / "g.csv").write_text('source,target,note\na,b,"old\nb,c,new"\nc,a,\n')
     assert "look like rows" in graph_doubts(Static(Topology.from_file(tmp_path / "g.csv")))[0]

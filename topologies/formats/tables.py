@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import re
-import warnings
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -59,8 +58,7 @@ def rows_of(
     """Yield the cells of each row that is not empty, with the number of the line where it ends.
 
     A stray quote takes the following rows into its cell. If `checked`, one that is never closed raises InputError, and
-    one that is closed some rows later adds to `doubts`, or else warns. The strict mode of csv would also refuse a
-    space after a quote.
+    one that is closed some rows later adds to `doubts`. The strict mode of csv would also refuse a space after a quote.
     """
     taken: list[str] = []  # the lines of the row at hand
     ended = is_noted = False
@@ -80,14 +78,10 @@ def rows_of(
                 if ended:
                     raise InputError(f"line {first}: got a quote that is never closed; {QUOTE}")
                 look_like_rows = len(row) > 1 and all(line.count(separator) >= len(row) - 1 for line in below)
-                if look_like_rows and not is_noted:
+                if look_like_rows and doubts is not None and not is_noted:
                     given = f"a cell in quotes up to line {reader.line_num}, whose lines look like rows"
                     wanted = "no quotes if they are rows, or else no line break in the cell"
-                    sentence = f"line {first}: got {given}; expected {wanted}"
-                    if doubts is None:
-                        warnings.warn(sentence, stacklevel=2)
-                    else:
-                        doubts.append(sentence)
+                    doubts.append(f"line {first}: got {given}; expected {wanted}")
                     is_noted = True
             taken.clear()
             cells = [*map(str.strip, row)]

@@ -9,7 +9,7 @@ import re
 import shutil
 import sys
 import warnings
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
@@ -21,6 +21,8 @@ from safetensors.torch import load_file
 
 import dsgd
 from dsgd.storage import read_ensemble, read_history
+from dsgd.training.engine.results.nodes import node_data_of
+from dsgd.training.settings.old_order import with_old_clients
 from tests.helpers.rows import near
 
 PROGRAMS = ("own_runs", "calls", "paper", "runs", "rates")  # the names of the user's module beside the folders
@@ -870,10 +872,12 @@ def has_listed_rows(copy, attempt):
 
 def has_stored_shards(copy, attempt):
     """The shards that a wrong run was trained on are in nodes.npz, and differ from those of a new run."""
-    fresh = dsgd.train(copy.program.runs()[copy.name].with_settings(steps=1)).nodes
+    run = copy.program.runs()[copy.name]  # training may refuse it
+    run = replace(run, task=with_old_clients(run))
+    fresh = node_data_of(run, run.task.data.load(), {}, 0).shards
     nodes = attempt.succeeded().nodes
-    assert len(nodes.indices) == len(fresh.indices)
-    assert [indices.tolist() for indices in nodes.indices] != [indices.tolist() for indices in fresh.indices]
+    assert len(nodes.indices) == len(fresh)
+    assert [indices.tolist() for indices in nodes.indices] != [indices.tolist() for indices in fresh]
 
 
 def unpickle(copy):

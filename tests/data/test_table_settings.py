@@ -16,7 +16,6 @@ from dsgd.config import load_config
 from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
 from dsgd.data.described import Column
 from dsgd.data.files import table_files
-from dsgd.data.files.table_examples import OWNERS_BY_NUMBER
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
@@ -217,19 +216,6 @@ def test_codes_and_long_ids_are_told_apart_by_their_text():
     assert in_order(write(label=["1", "1.0", "10", "2"]))[2][:4] == [0, 0, 2, 1]
     users = write(user=[f"123456789012345678{k}" for k in range(4)])
     assert np.bincount(Table(users, owner="user").load().train.owners).tolist() == [5] * 4
-
-
-def test_owners_sort_with_their_numbers_by_value_and_classes_as_text():
-    names = [f"client_{k}" for k in range(12)]
-    data, _, y = in_order(write(site=names, label=names), owner="site")
-    assert data.train.columns.owner_names == tuple(names)
-    assert data.train.owners[np.argsort(data.train.rows)].tolist() == [*range(12)] * 2
-    assert y[:3] == [0, 1, 4]
-    assert OWNERS_BY_NUMBER in data.description.notes
-    for sites in (names[:10], ["-2.5", "-1.5", "0.25", "3", "1e1"]):
-        data = Table(write(site=sites), owner="site").load()
-        assert data.train.columns.owner_names == tuple(sites)
-        assert OWNERS_BY_NUMBER not in data.description.notes
 
 
 def test_signs_are_two_classes():

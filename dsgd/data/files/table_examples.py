@@ -29,15 +29,13 @@ from dsgd.data.files.table_columns import (
     missing_marks,
     read_column,
 )
-from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns, number
+from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns
 from dsgd.data.partition import IndexLists, ListedRows
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
-from topologies.node_names import sorted_names
 
 MOST_VALUES = 100  # of a column of text; one with more is a name or a remark
 MOST_CATEGORIES = 1000  # of a column that `categories` names
-OWNERS_BY_NUMBER = "owners sorted with their numbers by value"  # the note, if the order of their texts is another
 
 
 class Settings(Protocol):
@@ -167,11 +165,6 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     owners, sites = None, list[str]()
     if owner:
         owners, sites = _numbered(owner, kept)
-        are_numbers = owner.name not in categories and all(np.isfinite(number(site)) for site in sites)
-        if not are_numbers and (in_order := sorted_names(sites)) != sites:
-            places = {site: k for k, site in enumerate(in_order)}
-            owners, sites = np.array([places[site] for site in sites])[owners], in_order
-            notes.append(OWNERS_BY_NUMBER)
     trained, tested = _split(spec, tables, count, len(kept), owners)
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":

@@ -214,6 +214,7 @@ def test_a_frame_keeps_its_columns_and_classes():
     np.testing.assert_allclose(train.x[:2], [[0.1, 1], [0.2, 2]])
     assert train.y[:2].tolist() == [2, 1]
     assert dsgd.load("second", warm(data)).preprocessing.classes == ["cat", "dog", "eel"]
+    assert dsgd.load("second", data=data).measure("accuracy") == result.measure("accuracy")
 
 
 class Folders(torch.utils.data.Dataset):

@@ -46,5 +46,5 @@ def _obstacle(run: Run) -> str:
     if run.augment:
         return "data augmentation"
     if inputs.drawn or inputs.softens or inputs.weights is not None:
-        return "data that are drawn anew in each step, as with lazy=True or a weighted sampler"
+        return "data that are drawn anew in each step (lazy=False in from_torch keeps one draw)"
     return "local_parameters" if run.local_parameters else ""

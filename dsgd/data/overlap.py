@@ -31,30 +31,38 @@ def reach_of(examples: Examples, order: Labels, arguments: Sequence[Argument] = 
         order: Their indices, in the order in which the user has them.
         arguments: The several inputs of a row, if it has several.
     """
-    places = seeded_sample(len(order) - 1, COMPARED_PAIRS)
-    if len(places) < LEAST_PAIRS:
+    pairs = neighbours(order)
+    if len(pairs) < 2 * LEAST_PAIRS:
         return 0
-    pairs = np.column_stack([order[places], order[places + 1]]).ravel()
     x = examples.x[pairs]
     arrays = [x]
     if len(arguments) > 1:
         ends = np.cumsum([math.prod(argument.shape) for argument in arguments])
         parts = zip(np.split(x, ends[:-1], axis=1), arguments, strict=True)
         arrays = [part.reshape(len(x), *argument.shape) for part, argument in parts]
+    return max(map(reach_in, (*arrays, examples.y[pairs])))
 
+
+def neighbours(order: Labels) -> Labels:
+    """Return some of the indices in `order`, each followed by the next."""
+    places = seeded_sample(len(order) - 1, COMPARED_PAIRS)
+    return np.column_stack([order[places], order[places + 1]]).ravel()
+
+
+def reach_in(pairs: Array) -> int:
+    """Return the number of following rows that a row overlaps, given the rows of some `neighbours`."""
     reaches = [0]
-    for array in (*arrays, examples.y[pairs]):
-        for axis in range(1, array.ndim):  # any axis may be the time
-            windows = np.moveaxis(array, axis, 1)
-            reaches.append(_reach(windows[::2], windows[1::2]))
-            reaches.append(_reach(windows[1::2], windows[::2]))  # the newest value first, as in lag_1, lag_2, ...
+    for axis in range(1, pairs.ndim):  # any axis may be the time
+        windows = np.moveaxis(pairs, axis, 1)
+        reaches.append(_reach(windows[::2], windows[1::2]))
+        reaches.append(_reach(windows[1::2], windows[::2]))  # the newest value first, as in lag_1, lag_2, ...
     return max(reaches)
 
 
 def _reach(rows: Array, following: Array) -> int:
     """Return the reach of windows (pairs, positions, ...) if most of them end as the following ones begin."""
     positions = rows.shape[1]
-    width = rows[0].nbytes // positions
+    width = rows.itemsize * math.prod(rows.shape[2:])
     # Each shared piece counts once, since padding and backgrounds are the same in all pairs.
     shared = {_shared(row.tobytes(), other.tobytes(), width) for row, other in zip(rows, following, strict=True)}
     shared.discard(b"")

@@ -13,7 +13,7 @@ import re
 import subprocess
 import unicodedata
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -24,7 +24,6 @@ import numpy.typing as npt
 
 from dsgd.data.builtin.text_files import FileWindows, read_windows
 from dsgd.data.changes import versions_of
-from dsgd.data.described import Description
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order, source_of
 from dsgd.declarations import FIRST_VALUE
@@ -188,7 +187,7 @@ def _load(spec: Text) -> DataSet:
     test = _examples([part[:, -HELD_OUT:] for part in parts], spec, "test_size")
     digest = _digest(*WHERE_INSTALLED.keys() & {*domains})
     data = DataSet(train, test, len(CHARACTERS), digest, tokens=True, open_classes=spec.labels == "each")
-    return replace(data, description=Description(reach=_reach(parts, spec)))
+    return data.with_reach(_reach(parts, spec))
 
 
 def _reach(parts: list[Tokens], spec: Text) -> int:

@@ -29,6 +29,7 @@ from dsgd.data.encoding import Encoding, Scale
 from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.files.table_examples import Rows
 from dsgd.ensemble.resources import host_memory
+from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 
@@ -125,7 +126,8 @@ class Libsvm:
     The inputs become dense, and must fit into memory so. Classes are numbered in sorted order: -1 is 0, and +1 is 1.
 
     - `file`: the training examples; it may be compressed as .gz, .bz2 or .xz
-    - `test`: a file of test examples; without one, a random `test_share` of the rows, the same in every run
+    - `test`: a file of test examples; without one, a random `test_share` of the rows, the same in every run; of
+      overlapping windows the last
     - `labels`: classes, or numbers for a regression; auto takes two values, or 1, 2, 3 and so on, for classes
     - `standardise`: give each input mean 0 and deviation 1 over the training rows
     - `standardise_labels`: the same for a regression's labels; losses are then in units of their variance
@@ -162,6 +164,12 @@ def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
         if not len(tested):
             wanted = f"a fraction that leaves some of the {count} rows for the test"
             raise bad_value("test_share", spec.test_share, wanted)
+    split = Split(trained, tested)
+    reach = reach_in(x[neighbours(np.arange(count))])
+    if reach and not spec.test:
+        labels = y.astype(np.int64) if _are_classes(spec, y) else y
+        split = last_rows(np.arange(count), labels, len(tested), reach)
+        trained, tested = split.trained, split.tested
     scales = []
     if spec.standardise:
         scales.append(scale_of(x[trained]))
@@ -183,6 +191,7 @@ def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
     encoding = Encoding("libsvm", first_index=first_index, scales=scales, label_scale=label_scale)
     train, test = whole.subset(trained), whole.subset(tested)
     data = assembled(train, test, kind, names=names, notes=notes, encoding=encoding, remedies=remedies)
+    data = split.mark(data).with_reach(reach)
     return data if wide else with_float64_inputs(data, partial(_load, spec, versions, wide=True))
 
 

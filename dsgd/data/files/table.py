@@ -42,7 +42,8 @@ class Table:
     - `file`: the table; a CSV file may be compressed as .gz
     - `y`: the column to predict
     - `x`: the columns of the inputs; by default all others
-    - `test`: a table of test examples; without one, a random `test_share` of the rows, the same in every run
+    - `test`: a table of test examples; without one, a random `test_share` of the rows, the same in every run; of
+      overlapping windows the last
     - `labels`: classes, or numbers for a regression; auto takes fractions for numbers
     - `owner`: a column such as hospital, each of whose values is a replica that trains on its own rows
     - `standardise`: give each numeric input mean 0 and deviation 1 over the training rows

@@ -30,6 +30,7 @@ from dsgd.data.files.table_columns import (
     read_column,
 )
 from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns
+from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
 from dsgd.data.partition import IndexLists, ListedRows
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
@@ -166,6 +167,12 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     if owner:
         owners, sites = _numbered(owner, kept)
     trained, tested = _split(spec, tables, count, len(kept), owners)
+    split = Split(trained, tested)
+    reach = _reach(inputs, kept[:count], owners)
+    if reach and len(tables) == 1:
+        classes = label.cells[kept] if label and label.texts else np.zeros(count)
+        split = last_rows(kept, classes.astype(np.int64), len(tested), reach, owners)
+        trained, tested = generator(0, "table").permutation(split.trained), split.tested
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":
         _check_complete(tables, inputs, required)
@@ -208,7 +215,18 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         encoding=Encoding("table", columns, layout, label_scale=label_scale),
         notes=[*filter(None, notes)],
     )
-    return data, doubts
+    return split.mark(data).with_reach(reach), doubts
+
+
+def _reach(inputs: Sequence[Values], rows: Array, owners: Array | None) -> int:
+    """Return the number of following rows that a row's numbers overlap, in the file or among its owner's rows."""
+    numbers = [column.cells for column in inputs if column.texts is None]
+    orders = [rows] if owners is None else [rows, rows[np.argsort(owners[: len(rows)], kind="stable")]]
+    reach = 0
+    for order in orders if numbers else ():
+        pairs = neighbours(order)
+        reach = max(reach, reach_in(np.column_stack([cells[pairs] for cells in numbers])))
+    return reach
 
 
 def _columns(

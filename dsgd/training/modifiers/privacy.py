@@ -168,7 +168,7 @@ def _check_data(run: RunSpec, data: DataSet) -> None:
     uses = run.n
     if sampler.shards is not None:  # a forger's messages do not depend on its examples
         heard = [shard for node, shard in enumerate(sampler.shards) if node not in run.forgers]
-        uses = np.bincount(np.concatenate(heard)).max()
+        uses = int(np.bincount(np.concatenate(heard)).max())
     if uses > 1:
         got = f"{name_of(run.task.partition)}, which uses an example {uses} times,"
         _refuse(run, "task.partition", got, "epsilon counts it once", "disjoint shards, such as task.partition=shards")

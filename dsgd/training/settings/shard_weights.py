@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from dsgd.training.node_names import NameSources, node_batches
+from dsgd.training.node_names import ShardSources, node_batches
 from topologies.arguments import about
 from topologies.shards import on_shards, weighs_shards
 
@@ -26,6 +26,7 @@ class _ShardSizes:
     task: Task
     topology: Schedule
     seed: int
+    forgers: tuple[int, ...] = ()
     network = None  # its files never move a client
 
     def __call__(self) -> tuple[int, ...]:
@@ -41,13 +42,15 @@ class _ShardSizes:
         return tuple(map(len, batches.shards))
 
 
-def topology_on_shards(run: NameSources, seed: int) -> Schedule:
+def topology_on_shards(run: ShardSources, seed: int) -> Schedule:
     """Return the run's topology, which knows the run's shards if its weights need them. This loads no data."""
     unbound = on_shards(run.topology, None)  # it would keep the data of the run from which this one is derived
-    return on_shards(unbound, _ShardSizes(run.task, unbound, seed))
+    if not weighs_shards(unbound):
+        return unbound
+    return on_shards(unbound, _ShardSizes(run.task, unbound, seed, run.forgers))
 
 
-def check_shards(run: NameSources, seed: int) -> None:
+def check_shards(run: ShardSources, seed: int) -> None:
     """Raise the errors of the data and the partition under their own keys, before the topology needs the shards."""
     if weighs_shards(run.topology):
-        _ShardSizes(run.task, run.topology, seed)()
+        _ShardSizes(run.task, run.topology, seed, run.forgers)()

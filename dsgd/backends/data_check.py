@@ -26,8 +26,9 @@ from dsgd.data.lazy.rows import LazyRows, Source
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError
 from dsgd.storage.manifest import file_digest
-from dsgd.training.provenance.fingerprint import data_hashes, data_sources
+from dsgd.training.provenance.fingerprint import data_hashes
 from dsgd.training.run import Run
+from dsgd.training.task import data_sources
 from topologies.formats.files import version
 
 FILES, FILE_BYTES = 16_384, 2**28  # of each split, the most that is compared

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     import numpy.typing as npt
     from torch import Tensor
 
-MOVE_BOTH = "transform input and label together in your Dataset, and read it with lazy=True"
+MOVE_BOTH = "transform input and label together in your Dataset"
 
 
 @dataclass(frozen=True)

@@ -89,6 +89,7 @@ def _values(name: str, data: DataSet) -> tuple[Labels, Labels]:
     train, test = (part.columns.subset(slice(None), len(part)) for part in (data.train, data.test))
     if not train:
         remedy = "give a table, from_hugging_face, or examples that are mappings with this key to from_torch"
+        remedy += ", with lazy=False if they are random"
         raise KnobError("by", f"got {name!r} for data without columns; expected data with them: {remedy}")
     if (trained := train.get(name)) is None:
         names = [*train]

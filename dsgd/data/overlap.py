@@ -132,6 +132,21 @@ def last_rows(rows: Labels, y: Array, size: int, reach: int, sites: Array | None
     return Split(np.delete(np.arange(len(rows)), tested), tested, (WITHOUT_OVERLAP,), (doubt,))
 
 
+def without_leak(data: DataSet, rows: Labels, split: Split) -> Split:
+    """Return the random split of which `data` were made, or one of their `last_rows` if these are windows.
+
+    `rows` has the user's row of each example that the split divides.
+    """
+    trained = split.trained[: len(data.train)]  # a limit may have cut both parts
+    reach = reach_of(data.train, np.argsort(rows[trained]), data.arguments)
+    if not reach:
+        return split
+    y = np.zeros(len(rows), np.int64)
+    if data.targets == "classes" and len(data.train) + len(data.test) == len(rows):
+        y[split.trained], y[split.tested] = data.train.y, data.test.y
+    return last_rows(rows, y, len(split.tested), reach)
+
+
 def _is_sorted_by_class(y: Array) -> bool:
     return y.ndim == 1 and y.dtype.kind in "iu" and np.count_nonzero(np.diff(y)) == len(np.unique(y)) - 1
 

@@ -64,8 +64,8 @@ class Preprocessing:
             rows: A data frame, a dict for one row, a list of such dicts, or a dict of columns. Columns may have any
                 order, and the label may be absent. The task `table` also takes a file, and `libsvm` only a file.
                 A run on a text file takes a string, and returns its tokens (1, characters).
-            options: For a table: the lines to `skip` above it, and `header`, `separator` or `decimal` where they
-                differ from the training table's.
+            options: For a table: the lines to `skip` above it, and `header`, `separator`, `decimal` or
+                `letter_case` where they differ from the training table's.
 
         Raises:
             UserError: A column is absent or a cell is unreadable, or dsgd has not encoded this run's inputs.

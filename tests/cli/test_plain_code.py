@@ -75,6 +75,12 @@ def test_the_numbers_are_those_of_python(command, seeding):
     assert read_history("a") == result.history
 
 
+def test_a_key_for_kwargs_is_refused_with_that_cause(command):
+    write(model="from torch import nn\ndef Net(**options):\n    return nn.Linear(6, 3)\n")
+    with pytest.raises(dsgd.UserError, match=r"model\.depth: unknown key.*\*\*options, so name the argument in Net"):
+        run_of("model.depth=8")
+
+
 def test_every_form_of_data_gives_the_same_examples():
     whole = TensorDataset(torch.randn(50, 6), torch.arange(50) % 2)
     train, test = random_split(whole, [0.8, 0.2], torch.Generator().manual_seed(0))

@@ -315,15 +315,25 @@ def test_a_float_column_is_a_regression():
 
 
 @pytest.mark.thorough
-def test_skipped_image_files_cause_a_warning(monkeypatch):
+def test_skipped_image_files_are_refused(monkeypatch):
     datasets, image = pytest.importorskip("datasets"), pytest.importorskip("PIL.Image")
     for row in ROWS[:20]:
         file = Path("pictures", NAMES[row % 2], f"{'train' if row < 8 else 'car'}_{row}.png")
         file.parent.mkdir(parents=True, exist_ok=True)
         image.new("L", (2, 2), int(row)).save(file)
     monkeypatch.setattr(datasets.config, "HF_DATASETS_CACHE", Path("cache").absolute())
-    with pytest.warns(UserWarning, match="only 8 of the 20 image files"):
-        readers.HuggingFace("pictures").load()
+    small = {"model": "linear", "n": 2, "batch_size": 2, "steps": 1}
+    with pytest.raises(dsgd.UserError, match=r"20 image files.*only 8.*load_dataset"):
+        dsgd.train(task=readers.HuggingFace("pictures"), **small)
+    chosen = datasets.load_dataset("pictures")["train"].train_test_split(2, seed=0)
+    assert sum(dsgd.train(task=from_hugging_face(chosen), **small).nodes.class_counts[0]) == 6
+
+    for file in [*Path("pictures").rglob("*.png")]:  # images beside the splits' folders are no examples
+        row = int(file.stem.rpartition("_")[2])
+        target = Path("sorted", ["train", "test", "figures"][row // 8], file.parent.name, f"{row}.png")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        file.rename(target)
+    assert sum(dsgd.train(task=readers.HuggingFace("sorted"), **small).nodes.class_counts[0]) == 8
 
 
 class ClassLabel:

@@ -20,6 +20,7 @@ import torch
 from safetensors.torch import load_file
 
 import dsgd
+from dsgd.recording.stored.policy import holds_run
 from dsgd.storage import read_ensemble, read_history
 from dsgd.training.engine.results.nodes import node_data_of
 from dsgd.training.settings.old_order import with_old_clients
@@ -428,6 +429,28 @@ def measure(copy):
 
 def probe(copy):
     return dsgd.load(copy.path, copy.program.runs()[copy.name]).probe(examples=8)
+
+
+def as_trained(copy, attempt):
+    """The result has the history, and the nodes, shards, classes and models, that its release showed."""
+    result = attempt.succeeded()
+    result = result[copy.path] if isinstance(result, dict) else result
+    assert copy.program.facts(result) == read_json("facts.json")[copy.name]
+    for now, then in zip(result.history, read_lines(copy.frozen / "metrics.jsonl"), strict=True):
+        check_row(now, {name: value for name, value in then.items() if value is not None}, rel=0)
+    check_results_stay(copy)
+
+
+def find_for_a_sweep(copy):
+    return holds_run(copy.path, copy.program.runs()[copy.name])
+
+
+def is_found(copy, attempt):
+    assert attempt.succeeded() is True
+
+
+def is_not_found(copy, attempt):
+    assert attempt.succeeded() is False
 
 
 def warm_start(copy):

@@ -82,6 +82,52 @@ def wrong_run(release, name, fault):
     ]
 
 
+# Runs of 0.7 on data that are read otherwise today. These were wrong, and open with a warning that names the fault.
+OVERLAP, ONE_DRAW, SPELLINGS = "overlapped", "drawn only once", "spellings"
+WRONG_DATA = {
+    "transform": ONE_DRAW,
+    "sampler": ONE_DRAW,
+    "windows": OVERLAP,
+    "validated": OVERLAP,
+    "lags": OVERLAP,
+    "spellings": SPELLINGS,
+    "frame": SPELLINGS,
+    "class_names": "ClassLabel",
+    "refitted": "another preprocessing",
+    "custom_attack": "attackers took data",
+}
+# These meet a refusal when they are to train on, which has these words.
+DOUBTFUL_DATA = {
+    "stream": "lazy=False",
+    "letters": "letter_case",
+    "ids": "task.without",
+    "totals": "task.totals",
+    "first_row": "task.header",
+    "amounts": "task.categories",
+    "fractions": "task.labels",
+    "quotes": "task.line_breaks",
+    "gaps": "labels='numbers'",
+    "large_ids": "float32 rounds",
+    "class_numbers": "class_to_idx",
+    "validation": "the split 'validation'",
+    "three": "three clients",
+    "lists": "partition.counts",
+    "edge_weights": "weights=auto",
+    "node_number": "name in quotes",
+    "other_names": "only in the graph: 'Roma'",
+    "test_names": "only in the test data: 'Roma'",
+    "speeds": "network.names",
+    "round_trips": "round_trip=true",
+}
+# These continue with the nodes, shards and replicas that they had.
+KEPT_DATA = "owners numbered_file numbered_graph capitals node_letters other_clients attack"
+ALL_DATA = " ".join([*WRONG_DATA, *DOUBTFUL_DATA, KEPT_DATA, "source"])
+
+
+def data_row(folders, operation, outcome, thorough=""):
+    return Row("0.7", folders, operation, outcome, "data", thorough)
+
+
 TABLE = [
     # Every folder gives what it has stored: history, weights, model and tables.
     Row(ALL, f"finished {RUNS} sweep {SWEEPS} study equivalence batches tuned", o.load_each_run, o.whole),
@@ -166,6 +212,21 @@ TABLE = [
     Row("0.4", "header", o.load_each_run, o.whole_and_warned("as an edge"), "wrong"),
     Row("0.4", "interrupted_header", "resume {}", o.refused(r"topology\.n|as an edge"), "wrong"),
     Row(ALL, "links interrupted_links header interrupted_header", o.warm_start, o.warm_started, "wrong"),
+    # A run on data that are read otherwise today shows what it has trained. It continues alike, or says why not.
+    data_row(ALL_DATA, o.load_with_run, o.as_trained),
+    data_row(ALL_DATA, o.load_each_run, o.whole, thorough="0.7"),
+    data_row(interrupted(ALL_DATA), "show {}", o.shown, thorough="0.7"),
+    data_row(f"{ALL_DATA} {interrupted(ALL_DATA)}", o.report, o.reported, thorough="0.7"),
+    data_row("lags spellings refitted owners numbered_file capitals attack", o.load, o.as_trained),
+    *(data_row(interrupted(name), o.resume_own_run, o.refused(why, WARM_START)) for name, why in WRONG_DATA.items()),
+    *(data_row(interrupted(name), o.resume_own_run, o.refused(why)) for name, why in DOUBTFUL_DATA.items()),
+    data_row(interrupted(f"{KEPT_DATA} source"), o.resume_own_run, o.continued),
+    data_row(interrupted(KEPT_DATA), "resume {}", o.continued, thorough="0.7"),
+    data_row(interrupted("lags spellings"), "resume {}", o.refused(WARM_START)),
+    data_row(interrupted("ids"), "resume {}", o.refused("task.without")),
+    data_row("ids", "probe {} --examples 4", o.prints("explained")),
+    data_row(" ".join([*WRONG_DATA, KEPT_DATA]), o.find_for_a_sweep, o.is_not_found),
+    data_row("source", o.find_for_a_sweep, o.is_found),
     # Sweeps, tunings and studies reuse their finished runs, and continue the others.
     Row(ALL, "sweep", "show {}", o.prints("ring", "complete")),
     Row(ALL, "sweep", o.compare_runs, o.prints("ring", "complete")),
@@ -236,6 +297,8 @@ def copy(frozen, dsgd_command, own_parts, tmp_path, monkeypatch):
         shutil.copy(file, tmp_path)
     if frozen.is_dir():
         shutil.copytree(frozen, tmp_path / frozen.name)
+    if frozen.name.endswith(("refitted", "other_clients")):  # the run that they have started from
+        shutil.copytree(frozen.with_name("source"), tmp_path / "source")
 
     modules = [*tmp_path.glob("*.py")]
     for file in modules:

@@ -10,7 +10,7 @@ from typing import Any
 
 from dsgd.data.adapters.client_splits import ClientSplits
 from dsgd.data.adapters.frame_sources import doubts_of_transform, of_tables
-from dsgd.data.adapters.frames import opened
+from dsgd.data.adapters.frames import image_doubts, opened
 from dsgd.data.adapters.torch_sources import of_torch
 from dsgd.data.columns import digest_of
 from dsgd.data.conversion.items import returned_by
@@ -249,6 +249,8 @@ def from_hugging_face(
 
     def read(lazily: bool) -> Own:
         data = of_tables(splits, (train, test), x, y, classes, texts, validates=validation, lazy=lazily)
+        if named:
+            data = data.with_doubts(*image_doubts(dataset, splits))
         return Own(str(dataset) if named else type(dataset).__name__, data.sha256, data)
 
     return read_as_needed(read, partial(doubts_of_transform, splits, train, x, y, texts), lazy)

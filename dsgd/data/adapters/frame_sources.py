@@ -30,6 +30,7 @@ from dsgd.data.examples import DataSet, Labels
 from dsgd.data.lazy.choice import doubts_of_reading_once
 from dsgd.data.lazy.data_set import Wishes, lazy_data_set
 from dsgd.data.lazy.parts import is_of_hugging_face
+from dsgd.data.overlap import Split, without_leak
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, bad_value
@@ -290,22 +291,29 @@ def _short_texts(texts: TokenRows, longest: int | None, split: str) -> Labels:
     return short
 
 
-def random_split(rows: int) -> tuple[Labels, Labels]:
-    """Return the training and test rows of a single split, the same in every run."""
-    order = generator(0, "table").permutation(rows)
-    tested, trained = np.split(order, [max(1, round(TEST_SHARE * rows))])
-    return np.sort(trained), np.sort(tested)
+def with_test_rows(count: int, convert: Callable[[Labels, Labels], DataSet]) -> DataSet:
+    """Convert the training and test rows of a single split, which are the same in every run."""
+    order = generator(0, "table").permutation(count)
+    tested, trained = np.split(order, [max(1, round(TEST_SHARE * count))])
+    random = Split(np.sort(trained), np.sort(tested), (RANDOM_TENTH,))
+    data = convert(random.trained, random.tested)
+    split = without_leak(data, np.arange(count), random)
+    if split is not random:
+        data = convert(split.trained, split.tested)
+    return split.mark(as_selection(data, Origin(split.trained, count)))
 
 
 def _with_test(whole: TokenRows, convert: Callable[[TokenRows, TokenRows], DataSet]) -> DataSet:
-    """Set a random share of the texts aside for the test, the same in every run."""
+    """Set some of the texts aside for the test, the same in every run."""
     if len(whole.rows) < 2:
         raise InputError("got one text and no split for the test; expected at least two")
-    trained, tested = random_split(len(whole.rows))
-    parts = {"rows for training, number": trained, "rows for the test, number": tested}
+
+    def convert_rows(trained: Labels, tested: Labels) -> DataSet:
+        parts = {"rows for training, number": trained, "rows for the test, number": tested}
+        return convert(*(TokenRows(at, [whole.rows[i] for i in some]) for at, some in parts.items()))
+
     with naming_rows(lambda: convert(whole, whole)):
-        data = convert(*(TokenRows(at, [whole.rows[i] for i in some]) for at, some in parts.items()))
-    return as_selection(data, Origin(trained, len(whole.rows))).with_notes(RANDOM_TENTH)
+        return with_test_rows(len(whole.rows), convert_rows)
 
 
 def _check_labelled(train: Any, test: Any, y: str, name: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -34,26 +33,27 @@ def opened(dataset: str | Path, **options: Any) -> Any:
         if options:
             raise InputError(f"{dataset}: got a config; expected none for a folder of save_to_disk")
         return library.load_from_disk(str(dataset))
-    splits = library.load_dataset(str(dataset), **options)
-    if Path(dataset).is_dir():
-        _warn_of_unread_images(Path(dataset), [*splits.values()])
-    return splits
+    return library.load_dataset(str(dataset), **options)
 
 
-def _warn_of_unread_images(folder: Path, splits: Sequence[Any]) -> None:
-    """Warn if `datasets` has skipped images, as it does where the names of only some files seem to name a split."""
-    if splits[0].info.builder_name != "imagefolder":
-        return
+def image_doubts(dataset: str | Path, splits: Any) -> list[str]:
+    """Return a doubt if `datasets` has skipped images, as it does where the names of only some files name a split."""
+    folder = Path(dataset).expanduser()
+    if not (folder.is_dir() and isinstance(splits, Mapping)):
+        return []
+    is_listed = any(folder.rglob("metadata.*"))  # such a file says which images count
+    if next(iter(splits.values())).info.builder_name != "imagefolder" or is_listed:
+        return []
     suffixes = import_module("datasets.packaged_modules.imagefolder.imagefolder").ImageFolder.EXTENSIONS
     images = [file.relative_to(folder) for file in folder.rglob("*") if file.suffix.lower() in suffixes]
     visible = [file for file in images if not any(part.startswith((".", "__")) for part in file.parts)]
-    columns = sum(type(kind).__name__ == "Image" for kind in splits[0].features.values())
-    if 0 < (loaded := columns * sum(map(len, splits))) < len(visible):
-        warnings.warn(
-            f"{folder}: datasets has loaded only {loaded:,} of the {len(visible):,} image files; if some files have "
-            "train, test or val in their names, it skips all others: move all images into the folders train and test",
-            stacklevel=2,
-        )
+    loaded = sum(map(len, splits.values()))
+    has_split_folders = len(splits) > 1 and any("train" in str(file.parent).lower() for file in visible)
+    if loaded >= len(visible) or has_split_folders:
+        return []
+    got = f"{len(visible):,} image files, of which datasets loads only {loaded:,}, by train, test or val in a name"
+    own = "to use only those, pass dsgd.data.from_hugging_face(datasets.load_dataset(folder))"
+    return [f"{folder}: got {got}; expected all images in the folders train and test; {own}"]
 
 
 def split_of(splits: Any, name: str) -> Any:

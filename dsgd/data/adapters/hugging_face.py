@@ -15,16 +15,16 @@ import numpy as np
 
 from dsgd.data.adapters import frames
 from dsgd.data.adapters.custom import from_hugging_face
-from dsgd.data.adapters.frame_sources import RANDOM_TENTH, USUAL_X, USUAL_Y, random_split
+from dsgd.data.adapters.frame_sources import USUAL_X, USUAL_Y, with_test_rows
 from dsgd.data.adapters.hub import open_splits
 from dsgd.data.changes import Versions
 from dsgd.data.conversion.labels import Kind
-from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
+from dsgd.data.conversion.origins import naming_rows
 from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.conversion.text_labels import check_letter_case
 from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
-from dsgd.data.examples import DataSet, Pixels
+from dsgd.data.examples import DataSet, Labels, Pixels
 from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import KnobError, bad_value
@@ -93,15 +93,20 @@ def _load(spec: HuggingFace, versions: Versions) -> DataSet:
     splits = open_splits(spec.path, spec.config, spec.revision, spec._may_download)
     if not isinstance(splits, Mapping):
         splits = {"train": splits}
+    return _of_splits(spec, splits).with_doubts(*frames.image_doubts(spec.path, splits))
+
+
+def _of_splits(spec: HuggingFace, splits: Mapping[str, Any]) -> DataSet:
     whole = frames.split_of(splits, spec.train)
     has_default_test = spec.test == "test" and spec.train != "test"
     if len(splits) > 1 or not has_default_test:
         return _convert(spec, _used_splits(spec, splits))
 
-    trained, tested = random_split(len(whole))
+    def convert(trained: Labels, tested: Labels) -> DataSet:
+        return _convert(spec, {spec.train: whole.select(trained), "test": whole.select(tested)})
+
     with naming_rows(lambda: _convert(spec, {spec.train: whole, "test": whole})):
-        data = _convert(spec, {spec.train: whole.select(trained), "test": whole.select(tested)})
-    return as_selection(data, Origin(trained, len(whole))).with_notes(RANDOM_TENTH)
+        return with_test_rows(len(whole), convert)
 
 
 def _convert(spec: HuggingFace, splits: Mapping[str, Any]) -> DataSet:

@@ -37,7 +37,7 @@ class Regression:
         if whole.tokens or whole.arguments:
             raise KnobError("source", "got tokens; expected numeric inputs")
         if declared(InputTraits, whole.train.x).drawn:
-            raise KnobError("source", "got data with lazy=True; expected data in memory, or a custom loss")
+            raise KnobError("source", "got lazily read data; expected lazy=False, or a custom loss")
         whole = replace(whole, train=whole.train.loaded(), criterion="squared_error")
         if not self.standardise:
             return whole

@@ -28,8 +28,8 @@ from dsgd.data.conversion.values import LARGEST
 from dsgd.data.encoding import Encoding, Scale
 from dsgd.data.examples import DataSet, Inputs
 from dsgd.data.files.table_examples import Rows
-from dsgd.ensemble.resources import host_memory
 from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
+from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 

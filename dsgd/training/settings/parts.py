@@ -34,6 +34,8 @@ Read = Callable[[Any, str], Any]
 
 PLAIN = (str, int, float, type(None), Mapping, list, tuple)  # what configurations hold
 
+UNKNOWN_KEYS = "__dsgd_unknown_keys__"  # of a part's class: why it lacks keys that its user expects
+
 
 def part(table: Mapping[str, type[Any]], default: str | None, given: Any, path: str) -> Any:
     """Create the part that `given` names, alone or with parameters. Without a name it is the `default` part.
@@ -130,7 +132,8 @@ def knob_readers(
         at = dotted(path, str(key))
         if key not in knobs:
             of_run = hasattr(kind, "describe") or path.partition(".")[0] in (*KINDS, "topology")
-            readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), value, of_run)
+            cause = vars(kind).get(UNKNOWN_KEYS, "")
+            readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), value, of_run, cause)
         else:
             readers[key] = partial(special.get(key) or reader(hints[key], knobs[key]), value, at)
     return readers

@@ -63,12 +63,16 @@ def refuse(path: str, sentence: str) -> NoReturn:
     raise ConfigError(f"{path}: {sentence}")
 
 
-def refuse_key(path: str, allowed: Iterable[str], part: str = "", value: Any = None, of_run: bool = True) -> NoReturn:
+def refuse_key(
+    path: str, allowed: Iterable[str], part: str = "", value: Any = None, of_run: bool = True, cause: str = ""
+) -> NoReturn:
     """Raise ConfigError for an unknown key, with the setting that may be meant. A study's key is not `of_run`."""
     allowed, key = tuple(allowed), path.rpartition(".")[2]
     listed = f"expected one of {', '.join(allowed)}" if allowed else f"{part} has no parameters"
     if of_run and key == path:
         listed = "see dsgd run --help or help(dsgd.Run)"
+    if cause:
+        listed += f"; {cause}"
     meant, note = "", ""
     if of_run:
         meant, note = _translated(path, value, allowed if key == path else (), part)

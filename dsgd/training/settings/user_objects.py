@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from dsgd.data import PARTITIONS, DataSource
-from dsgd.data.returned import is_data_mapping, source_of
+from dsgd.data.returned import is_data_mapping, is_source, source_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.module_copies import copied_to_host
 from dsgd.errors import ConfigError, KnobError
@@ -52,7 +52,7 @@ def with_user_objects(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 def task_of(given: Any) -> Any:
     """Return the task of data or of a function that returns them. A task that is given by name stays as it is."""
-    if isinstance(given, Task) and not hasattr(given.data, "load"):
+    if isinstance(given, Task) and not is_source(given.data):
         return Task(_source(given.data, {}), part(PARTITIONS, "iid", given.partition, "task.partition"))
     if isinstance(given, Mapping) and not is_data_mapping(given):
         if isinstance(given.get("name"), str | int | float | None):
@@ -64,7 +64,7 @@ def task_of(given: Any) -> Any:
         return given
     if hasattr(given, "partition") and not hasattr(given, "__getitem__"):  # a custom task
         return given
-    return Task(given if hasattr(given, "load") else _source(given, {}))
+    return Task(given if is_source(given) else _source(given, {}))
 
 
 def is_data_function(given: Any) -> bool:

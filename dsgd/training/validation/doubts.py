@@ -10,8 +10,7 @@ from dsgd.data.files.table_files import column_spellings
 from dsgd.data.groups import column_of
 from dsgd.data.partition import IndexLists
 from dsgd.errors import InputError
-from dsgd.training.provenance.fingerprint import data_sources
-from dsgd.training.task import counting_rows
+from dsgd.training.task import counting_rows, data_sources
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run

@@ -294,7 +294,7 @@ class IndexLists:
 
     - `file`: a JSON file with a list of lists, or with a list for each client's name
     - `counts`: the numbers count the `rows` of your data, or the training `examples` that remain after dsgd's splits;
-      `auto` is `rows`, but refuses lists that fit both
+      `auto` is `rows`, but refuses lists that end at the number of training examples
     """
 
     file: str
@@ -367,7 +367,8 @@ class ListedRows:
             return ""
         rows = np.concatenate(self.lists.shards(np.arange(self.in_file), n, 0))
         lost = np.count_nonzero(~np.isin(rows, self.rows))
-        if not lost or rows.max() >= len(self.rows):
+        ends_with_examples = len(self.rows) - n <= rows.max() < len(self.rows)  # equal shards may leave a remainder
+        if not (lost and ends_with_examples):
             return ""
         return (
             f"{self.lists.file}: got numbers that may count the {len(self.rows):,} training examples, or the data's "

@@ -1,7 +1,21 @@
+import json
+
 import numpy as np
 import pytest
 
-from dsgd.data import PARTITIONS, BalancedDirichlet, ByLabel, Digits, Dirichlet, GroupedDirichlet, Iid, Shards
+import dsgd
+from dsgd.data import (
+    PARTITIONS,
+    BalancedDirichlet,
+    ByLabel,
+    Digits,
+    Dirichlet,
+    GroupedDirichlet,
+    Iid,
+    IndexLists,
+    Shards,
+)
+from dsgd.storage.node_file import read_node_data
 
 Y = Digits().load().train.y
 SHARDING = [Shards(), Dirichlet(0.5), ByLabel(), BalancedDirichlet()]
@@ -128,3 +142,18 @@ def test_the_table_of_partitions():
         "by_column",
         "balanced_dirichlet",
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*at an end of those tried")
+@pytest.mark.parametrize(("counts", "last"), [("auto", 20), ("rows", 36), ("examples", 40)])
+def test_tuning_keeps_the_meaning_of_index_lists(counts, last, tmp_path):
+    (tmp_path / "rows.csv").write_text("a,label\n" + "".join(f"{row % 7},{row % 2}\n" for row in range(50)))
+    (tmp_path / "lists.json").write_text(json.dumps([[*range(10)], [*range(10, last)]]))
+    task = dsgd.Task(dsgd.data.Table(tmp_path / "rows.csv"), IndexLists(str(tmp_path / "lists.json"), counts=counts))
+    run = dsgd.Run(task=task, model="linear", batch_size=2, steps=1)
+    listed = [{*rows} for rows in dsgd.train(run).nodes.indices]
+    dsgd.tune(run, lr=[0.1, 0.2], widen=0, out=tmp_path / "tuned")
+    tuned = read_node_data(next(tmp_path.rglob("nodes.npz")).parent).shards
+    assert all({*rows} <= own for rows, own in zip(tuned, listed, strict=True))
+    assert sum(map(len, listed)) - 4 <= sum(map(len, tuned)) < sum(map(len, listed))

@@ -174,6 +174,8 @@ def custom_code(copy):
             return {"model": copy.program.frozen_body}
         case "loss" | "loss_sweep":
             return {"model": copy.program.Net}
+        case "custom_attack":
+            return {"run": copy.program.runs()[copy.name]}
         case "held_out":
             return {"model": copy.program.normalised}
     return {}
@@ -202,7 +204,7 @@ def whole(copy, attempt):
         stored = load_file(frozen / WEIGHTS)
         torch.testing.assert_close(dict(result.params), stored, rtol=0, atol=0)
         trained = {name: leaf for name, leaf in result.model().named_parameters() if leaf.requires_grad}
-        if copy.path.name != "clients":  # whose replicas count by the sizes of their shards
+        if copy.path.name not in ("clients", "attack", "custom_attack"):  # whose replicas do not count alike
             torch.testing.assert_close(trained, {name: stored[name].mean(0) for name in trained})
 
     if Path("outputs.json").exists() and copy.name in (outputs := read_json("outputs.json")):
@@ -223,7 +225,8 @@ def check_tables(copy, results):
         assert tables
         for rows in tables.values():
             assert any(row <= rows[-1].items() for row in stored)
-        assert copy.succeed(f"table {folder}")
+        has_accuracy = "test_accuracy_mean_model" in rows[-1]
+        assert copy.succeed(f"table {folder}" if has_accuracy else f"table {folder} --y test_loss")
 
 
 def whole_and_warned(fault):

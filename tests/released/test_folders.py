@@ -120,8 +120,8 @@ DOUBTFUL_DATA = {
     "round_trips": "round_trip=true",
 }
 # These continue with the nodes, shards and replicas that they had.
-KEPT_DATA = "owners numbered_file numbered_graph capitals node_letters other_clients attack"
-ALL_DATA = " ".join([*WRONG_DATA, *DOUBTFUL_DATA, KEPT_DATA, "source"])
+KEPT_DATA = "owners numbered_file numbered_graph capitals node_letters attack"
+ALL_DATA = " ".join([*WRONG_DATA, *DOUBTFUL_DATA, KEPT_DATA, "source other_clients"])
 
 
 def data_row(folders, operation, outcome, thorough=""):
@@ -220,11 +220,12 @@ TABLE = [
     data_row("lags spellings refitted owners numbered_file capitals attack", o.load, o.as_trained),
     *(data_row(interrupted(name), o.resume_own_run, o.refused(why, WARM_START)) for name, why in WRONG_DATA.items()),
     *(data_row(interrupted(name), o.resume_own_run, o.refused(why)) for name, why in DOUBTFUL_DATA.items()),
-    data_row(interrupted(f"{KEPT_DATA} source"), o.resume_own_run, o.continued),
+    data_row(interrupted(f"{KEPT_DATA} source other_clients"), o.resume_own_run, o.continued),
     data_row(interrupted(KEPT_DATA), "resume {}", o.continued, thorough="0.7"),
     data_row(interrupted("lags spellings"), "resume {}", o.refused(WARM_START)),
     data_row(interrupted("ids"), "resume {}", o.refused("task.without")),
-    data_row("ids", "probe {} --examples 4", o.prints("explained")),
+    data_row(interrupted("other_clients"), "resume {}", o.refused("other names")),
+    data_row("ids", "probe {} --json", o.has_third_order, thorough="0.7"),
     data_row(" ".join([*WRONG_DATA, KEPT_DATA]), o.find_for_a_sweep, o.is_not_found),
     data_row("source", o.find_for_a_sweep, o.is_found),
     # Sweeps, tunings and studies reuse their finished runs, and continue the others.

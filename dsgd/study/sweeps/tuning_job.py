@@ -325,7 +325,8 @@ class TuningJob:
         if size >= examples:
             raise bad_value("validation", amount, f"fewer than the {examples:,} training examples")
         # A table's examples are shuffled and keep their numbers already.
-        listed = isinstance(run.task.partition, IndexLists) and not isinstance(train, Rows)
+        lists = run.task.partition
+        listed = isinstance(lists, IndexLists) and (lists.counts == "examples" or not isinstance(train, Rows))
         return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import InitVar, dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Literal, Protocol
@@ -135,8 +135,8 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     """
     categories = {tables[0].name(str(name)) for name in spec.categories}
     inputs, label, owner = _columns(spec, tables, categories)
-    totals = _rows_of_totals(tables, [*inputs, label]) if label and spec.totals != "keep" else {}
     notes = [note for table in tables for note in table.notes]
+    totals = _rows_of_totals(tables, [*inputs, label]) if label and spec.totals != "keep" else {}
     if totals and spec.totals == "drop":
         # The columns are read again, since the sums may have changed their kind.
         tables = [table.without_last_row() if k in totals else table for k, table in enumerate(tables)]
@@ -144,45 +144,33 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
         notes.append(f"{_counted(len(totals), 'row', 'of totals')} dropped")
         totals = {}
     first = tables[0]
-    used = [column for column in (label, owner, *inputs) if column]
-    doubts = [*first.doubts, *(doubt for column in used for doubt in column.doubts)]
-    notes += [note for column in used for note in column.notes]
+    used = [*filter(None, (label, owner)), *inputs]
+    doubts = [*first.doubts]
+    for column in used:
+        doubts += column.doubts
+        notes += column.notes
 
-    required = [column for column in (label, owner, *(inputs if spec.missing == "drop" else ())) if column]
+    required = used if spec.missing == "drop" else [*filter(None, (label, owner))]
     complete = np.ones(sum(map(len, tables)), bool)
     for column in required:
         complete &= ~np.isnan(column.cells)
-    for row, need in totals.values():
-        if spec.missing == "refuse" and any(np.isnan(column.cells[row]) for column in used):
-            raise Unreadable(need)
-        if complete[row]:
-            doubts.append(need)
+    doubts += _doubts_of_totals(spec, totals.values(), used, complete)
+    _check_rows_left(tables, required, complete)
     kept = np.flatnonzero(complete)
     count = int(complete[: len(first)].sum())
-    if not count or (len(tables) > 1 and count == len(kept)):
-        worst = max(required, key=lambda column: np.isnan(column.cells).sum())
-        given = f"no row without missing cells, most of them in column {worst.name!r}"
-        raise InputError(f"{tables[bool(count)].file}: got {given}; expected some: see task.without and task.missing")
     owners, sites = None, list[str]()
     if owner:
         owners, sites = _numbered(owner, kept)
-    trained, tested = _split(spec, tables, count, len(kept), owners)
-    split = Split(trained, tested)
+    split = Split(*_split(spec, tables, count, len(kept), owners))
     reach = _reach(inputs, kept[:count], owners)
     if reach and len(tables) == 1:
-        classes = label.cells[kept] if label and label.texts else np.zeros(count)
-        split = last_rows(kept, classes.astype(np.int64), len(tested), reach, owners)
-        trained, tested = generator(0, "table").permutation(split.trained), split.tested
+        split = _last_windows(label, kept, len(split.tested), reach, owners)
+    trained = split.trained
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":
         _check_complete(tables, inputs, required)
-
-    by_label = label is not None and is_sorted(label, len(first))
-    unlisted = [column for column in inputs if not spec.x and column.name not in categories]
-    ids = [column.name for column in unlisted if is_id(column, len(first), by_label)]
-    if 0 < len(ids) < len(inputs):
-        given = f"{listed([*map(repr, ids)])} as input, which looks like an id and can give away the label"
-        doubts.append(Need(f"got {given} (to keep it, list the inputs in task.x)", {"without": tuple(ids)}))
+    if not spec.x:
+        doubts += _doubts_of_ids(inputs, label, len(first), categories)
     if label is None:
         return None, doubts
 
@@ -205,10 +193,10 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     whole = Rows(np.concatenate(blocks, axis=1, dtype=dtype), y, owners, rows=kept, in_file=len(first))
     beside = FileColumns.of(tables, spec.letter_case, categories)
     whole = replace(whole, columns=Columns(beside, kept, owner_names=tuple(sites)))
-    del inputs, required, used, unlisted, blocks  # each is as large as the examples, which are now copied
+    del inputs, required, used, blocks  # each is as large as the examples, which are now copied
     data = assembled(
         whole.subset(trained),
-        whole.subset(tested),
+        whole.subset(split.tested),
         "classes" if names else "numbers",
         names={name: k for k, name in enumerate(names)},
         columns=[Column(one.name, len(one.categories) if one.categories else None) for one in columns],
@@ -218,12 +206,53 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     return split.mark(data).with_reach(reach), doubts
 
 
+def _doubts_of_totals(
+    spec: Settings, totals: Iterable[tuple[int, Need]], columns: Sequence[Values], complete: Array
+) -> list[Need]:
+    """Return the findings of the `_rows_of_totals` that are kept. Raise Unreadable for one with a refused gap."""
+    doubts = []
+    for row, need in totals:
+        if spec.missing == "refuse" and any(np.isnan(column.cells[row]) for column in columns):
+            raise Unreadable(need)
+        if complete[row]:
+            doubts.append(need)
+    return doubts
+
+
+def _check_rows_left(tables: Sequence[Cells], required: Sequence[Values], complete: Array) -> None:
+    """Raise InputError for a table of which no row is `complete`."""
+    for table, is_kept in zip(tables, np.split(complete, [len(tables[0])]), strict=False):
+        if not is_kept.any():
+            worst = max(required, key=lambda column: np.isnan(column.cells).sum())
+            given = f"no row without missing cells, most of them in column {worst.name!r}"
+            raise InputError(f"{table.file}: got {given}; expected some: see task.without and task.missing")
+
+
+def _doubts_of_ids(inputs: Sequence[Values], label: Values | None, rows: int, categories: set[str]) -> list[Need]:
+    """Return a doubt if some inputs, but not all, are ids of the first `rows` rows."""
+    by_label = label is not None and is_sorted(label, rows)
+    ids = [column.name for column in inputs if column.name not in categories and is_id(column, rows, by_label)]
+    if not 0 < len(ids) < len(inputs):
+        return []
+    given = f"{listed([*map(repr, ids)])} as input, which looks like an id and can give away the label"
+    return [Need(f"got {given} (to keep it, list the inputs in task.x)", {"without": tuple(ids)})]
+
+
+def _last_windows(label: Values | None, kept: Array, size: int, reach: int, owners: Array | None) -> Split:
+    """Return the split by `last_rows`, with the training rows shuffled as those of any table."""
+    classes = label.cells[kept] if label and label.texts else np.zeros(len(kept))
+    split = last_rows(kept, classes.astype(np.int64), size, reach, owners)
+    return replace(split, trained=generator(0, "table").permutation(split.trained))
+
+
 def _reach(inputs: Sequence[Values], rows: Array, owners: Array | None) -> int:
     """Return the number of following rows that a row's numbers overlap, in the file or among its owner's rows."""
     numbers = [column.cells for column in inputs if column.texts is None]
+    if not numbers:
+        return 0
     orders = [rows] if owners is None else [rows, rows[np.argsort(owners[: len(rows)], kind="stable")]]
     reach = 0
-    for order in orders if numbers else ():
+    for order in orders:
         pairs = neighbours(order)
         reach = max(reach, reach_in(np.column_stack([cells[pairs] for cells in numbers])))
     return reach

@@ -23,7 +23,7 @@ from dsgd.data.columns import Array, Columns
 from dsgd.data.conversion.spellings import LetterCase, Spellings, spellings_of
 from dsgd.data.conversion.values import MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, listed
-from dsgd.data.files.table_title import NUMERIC, TITLED, fits, is_sparse, title_of, width_of
+from dsgd.data.files.table_title import NUMERIC, Title, fits, is_sparse, title_of, width_of
 from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of
@@ -36,6 +36,7 @@ NUMBERS_IN_A_CELL = re.compile(r"[-+.\d?][-+.\deE]*( +[-+.\d?][-+.\deE]*){2,}")
 CELLS_AT_ONCE = 200_000
 
 Header = bool | Literal["names"]
+Line = tuple[int, list[str]]  # its number and its cells
 
 
 @dataclass(frozen=True)
@@ -230,7 +231,7 @@ def _lines(file: str, skip: int) -> Iterator[str]:
 
 def _rows(
     lines: Iterable[str], separator: str, *, checked: bool = True, doubts: list[str] | None = None
-) -> Iterator[tuple[int, list[str]]]:
+) -> Iterator[Line]:
     """Yield what `rows_of` does. As the separator, a space stands for any run of spaces and tabs."""
     if separator == " ":
         lines = (line.replace("\t", " ").strip() for line in lines)
@@ -250,22 +251,19 @@ def _of_text(
     width = width_of(names, bool(header))
 
     known = {name.strip().casefold() for name in wanted if header and not NUMERIC.fullmatch(name)}
-    lacks_names = bool(known) and known.isdisjoint(map(str.casefold, names))
-    is_unusable = width < 2 or lacks_names or not all(fits(row, width) for _, row in sample)
-    if is_unusable:
+    is_usable = _is_usable(names, width, sample, known)
+    if not is_usable:
         _check_libsvm(top)
-    if is_unusable or (not header and is_sparse(names, width)):
+    title = None
+    if not is_usable or (not header and is_sparse(names, width)):
         title = title_of(([*_rows(top, each, checked=False)] for each in separators), known, bool(header))
-        if title and title.is_certain and skip is None:
-            table = _of_text(file, wanted, header, title.skip, separators, of_test)
-            text = top[title.line - 1].strip(f"{separators} ")[:40]
-            note = f"{TITLED} above line {title.skip + 1}{' of the test file' * of_test}: {text!r}"
-            return replace(table, notes=(note,))
-        if title and is_unusable:
-            found = f"line {title.line}: got {top[title.line - 1][:30]!r}, which may be a title above the table"
-            raise Unreadable(
-                Need(f"{file}: {found}" if of_test else found, {"test_skip" if of_test else "skip": title.skip})
-            )
+    if title and title.is_certain and skip is None:
+        table = _of_text(file, wanted, header, title.skip, separators, of_test)
+        text = top[title.line - 1].strip(f"{separators} ")[:40]
+        note = f"title skipped above line {title.skip + 1}{' of the test file' * of_test}: {text!r}"
+        return replace(table, notes=(note,))
+    if title and not is_usable:
+        raise Unreadable(_need_of_skip(file, title, top[title.line - 1], of_test))
     if separators == SEPARATORS["auto"] and (width < 2 or separator == "\t"):
         _check_spaces(top, width, [row for _, row in sample])
     doubts: tuple[Need, ...] = ()
@@ -276,27 +274,49 @@ def _of_text(
     if not sample or not names:
         raise InputError("got no examples; expected a row of names, and one for each example")
 
-    lines = array("q")
-    pieces: list[list[str]] = [[] for _ in range(width)]
-    numbered = chain(sample, rows)
-    while some := [*islice(numbered, max(1, CELLS_AT_ONCE // width))]:
-        for line, row in some:
-            if not fits(row, width) or width < 2:
-                cells_wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
-                between = "commas, semicolons or tabs" if len(separators) > 1 else "the signs that task.separator names"
-                raise InputError(f"line {line}: got {len(row)} cells; expected {cells_wanted}, between {between}")
-            if header and row == names:
-                raise InputError(f"line {line}: got the columns' names again; expected an example")
-            lines.append(line)
-        for piece, cells in zip(pieces, zip(*(row for _, row in some), strict=False), strict=False):
-            piece.append("\n".join(cells))
-    texts = ["\n".join(pieces.pop()) for _ in range(width)][::-1]
+    lines, texts = _by_column(chain(sample, rows), first, names, bool(header), separators)
     quote = quotes[0].partition("; expected")[0] if quotes else ""
     if header:
         return Cells(file, _by_name(names, texts), lines, separator, doubts=doubts, quote=quote)
     while not texts[-1].strip():  # a separator at the end of each line
         texts.pop()
     return Cells(file, {str(k): text for k, text in enumerate(texts)}, lines, separator, named=False, quote=quote)
+
+
+def _is_usable(names: Sequence[str], width: int, sample: Iterable[Line], known: set[str]) -> bool:
+    """Return True if a first row can begin the table: it has a `known` name, if any is, and the next rows' width."""
+    if width < 2 or (known and known.isdisjoint(map(str.casefold, names))):
+        return False
+    return all(fits(row, width) for _, row in sample)
+
+
+def _need_of_skip(file: str, title: Title, text: str, of_test: bool) -> Need:
+    """Ask whether the lines that begin with `text` are a title."""
+    found = f"line {title.line}: got {text[:30]!r}, which may be a title above the table"
+    if of_test:
+        return Need(f"{file}: {found}", {"test_skip": title.skip})
+    return Need(found, {"skip": title.skip})
+
+
+def _by_column(
+    numbered: Iterator[Line], first: int, names: list[str], header: bool, separators: str
+) -> tuple[array[int], list[str]]:
+    """Return the line of each row, and each column's cells as one text. Line `first` has the `names`."""
+    width = width_of(names, header)
+    lines = array("q")
+    pieces: list[list[str]] = [[] for _ in range(width)]
+    while some := [*islice(numbered, max(1, CELLS_AT_ONCE // width))]:
+        for line, row in some:
+            if not fits(row, width) or width < 2:
+                wanted = f"{width}, as line {first} has" if width > 1 else f"several columns in line {first}"
+                between = "commas, semicolons or tabs" if len(separators) > 1 else "the signs that task.separator names"
+                raise InputError(f"line {line}: got {len(row)} cells; expected {wanted}, between {between}")
+            if header and row == names:
+                raise InputError(f"line {line}: got the columns' names again; expected an example")
+            lines.append(line)
+        for piece, cells in zip(pieces, zip(*(row for _, row in some), strict=False), strict=False):
+            piece.append("\n".join(cells))
+    return lines, ["\n".join(pieces.pop()) for _ in range(width)][::-1]
 
 
 def _by_name(names: Sequence[str], texts: Iterable[str]) -> dict[str, str]:

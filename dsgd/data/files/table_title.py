@@ -11,7 +11,6 @@ from dsgd.data.conversion.values import MISSING
 
 Row = Sequence[str]
 NUMERIC = re.compile(r"[-+−]?[.,]?\d[\d.,eE+-]*")
-TITLED = "title skipped"  # begins the note
 CANDIDATES = 5  # rows of the table's width that may be its header
 
 

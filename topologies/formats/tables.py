@@ -53,15 +53,16 @@ def check_thousands(cells: Iterable[str]) -> None:
 
 
 def rows_of(
-    lines: Iterable[str], separator: str, *, checked: bool = True, doubts: list[str] | None = None
+    lines: Iterable[str], separator: str, *, checked: bool = True, quotes: list[str] | None = None
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the cells of each row that is not empty, with the number of the line where it ends.
 
     A stray quote takes the following rows into its cell. If `checked`, one that is never closed raises InputError, and
-    one that is closed some rows later adds to `doubts`. The strict mode of csv would also refuse a space after a quote.
+    the first that is closed some rows later adds a finding to the empty list `quotes`. The strict mode of csv would
+    also refuse a space after a quote.
     """
     taken: list[str] = []  # the lines of the row at hand
-    ended = is_noted = False
+    ended = False
 
     def noted() -> Iterator[str]:
         nonlocal ended
@@ -78,11 +79,9 @@ def rows_of(
                 if ended:
                     raise InputError(f"line {first}: got a quote that is never closed; {QUOTE}")
                 look_like_rows = len(row) > 1 and all(line.count(separator) >= len(row) - 1 for line in below)
-                if look_like_rows and doubts is not None and not is_noted:
+                if look_like_rows and quotes is not None and not quotes:
                     given = f"a cell in quotes up to line {reader.line_num}, whose lines look like rows"
-                    wanted = "no quotes if they are rows, or else no line break in the cell"
-                    doubts.append(f"line {first}: got {given}; expected {wanted}")
-                    is_noted = True
+                    quotes.append(f"line {first}: got {given}")
             taken.clear()
             cells = [*map(str.strip, row)]
             if any(cells) and not (reader.line_num == 1 and cells[0].startswith("sep=")):  # a hint for Excel

@@ -230,12 +230,12 @@ def _lines(file: str, skip: int) -> Iterator[str]:
 
 
 def _rows(
-    lines: Iterable[str], separator: str, *, checked: bool = True, doubts: list[str] | None = None
+    lines: Iterable[str], separator: str, *, checked: bool = True, quotes: list[str] | None = None
 ) -> Iterator[Line]:
     """Yield what `rows_of` does. As the separator, a space stands for any run of spaces and tabs."""
     if separator == " ":
         lines = (line.replace("\t", " ").strip() for line in lines)
-    return rows_of(lines, separator, checked=checked, doubts=doubts)
+    return rows_of(lines, separator, checked=checked, quotes=quotes)
 
 
 def _of_text(
@@ -245,7 +245,7 @@ def _of_text(
     top = [*islice(_lines(file, skipped), skipped + SAMPLE)]
     separator = max(separators, key=lambda each: len(next(_rows(top, each, checked=False), (0, ()))[1]))
     quotes: list[str] = []
-    rows = _rows(_lines(file, skipped), separator, doubts=quotes)
+    rows = _rows(_lines(file, skipped), separator, quotes=quotes)
     first, names = next(rows, (0, []))
     sample = [*islice(rows, min(SAMPLE, 2 + CELLS_AT_ONCE // (1 + len(names))))]
     width = width_of(names, bool(header))
@@ -275,7 +275,7 @@ def _of_text(
         raise InputError("got no examples; expected a row of names, and one for each example")
 
     lines, texts = _by_column(chain(sample, rows), first, names, bool(header), separators)
-    quote = quotes[0].partition("; expected")[0] if quotes else ""
+    quote = quotes[0] if quotes else ""
     if header:
         return Cells(file, _by_name(names, texts), lines, separator, doubts=doubts, quote=quote)
     while not texts[-1].strip():  # a separator at the end of each line

@@ -110,14 +110,11 @@ def padded_texts(splits: Sequence[TokenRows], trained: int, settings: TextSettin
     mask = _padded([_mask_of(row, None if lengthened else settings.pad_id) for row in rows], False)
     ends = np.cumsum([len(split.rows) for split in splits])
     parts = [slice(end - len(split.rows), end) for split, end in zip(splits, ends, strict=True)]
-    labels, first_tested = [row.label for row in rows], ends[trained - 1]
-    classes = TextLabels()
-    if kind not in ("positions", "tokens", "next_token"):
-        classes = text_labels("label", labels[:first_tested], labels[first_tested:], settings.letter_case)
+    by_position = kind in ("positions", "tokens", "next_token")
+    classes = TextLabels() if by_position else _text_classes(splits, trained, settings.letter_case)
     y = _labels(splits, parts, kind, inputs[IDS], mask, classes.numbers)
     _check_padding(splits, parts, kind, mask)
 
-    by_position = kind in ("positions", "tokens", "next_token")
     if by_position and DECODER_IDS not in names and _are_translations(rows):
         # The model makes its decoder's inputs of the labels. If they are tags that were not aligned with the tokens,
         # another width makes a model without a decoder fail.
@@ -226,6 +223,13 @@ def _padded(cells: Sequence[Array], fill: int) -> Array:
     for i, cell in enumerate(cells):
         padded[i, ...][tuple(slice(size) for size in cell.shape)] = cell
     return padded
+
+
+def _text_classes(splits: Sequence[TokenRows], trained: int, letter_case: LetterCase) -> TextLabels:
+    """Number the labels that are texts. The first `trained` splits decide their spelling."""
+    labels = [row.label for split in splits for row in split.rows]
+    first_tested = sum(len(split.rows) for split in splits[:trained])
+    return text_labels("label", labels[:first_tested], labels[first_tested:], letter_case)
 
 
 def _labels(

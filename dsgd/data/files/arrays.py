@@ -155,11 +155,16 @@ def _load(spec: Arrays, versions: Versions) -> DataSet:
     train = _examples(spec, "x", x, y, files[named["x"][0]], tokens)
     test = _examples(spec, "test_x", test_x, test_y, files[named["test_x"][0]], tokens).loaded()
     data = assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
-    scaled, other = (x, test_x) if x.dtype == np.uint8 else (test_x, x)
-    if not tokens and scaled.dtype == np.uint8 != other.dtype and other[:LOOKED_AT].max() > 1:
+    return data if tokens else data.with_doubts(*_doubts_of_types(x, test_x))
+
+
+def _doubts_of_types(x: Array, test_x: Array) -> list[str]:
+    """Return a doubt if only one split is divided by 255, and the other has values above 1."""
+    unscaled = [inputs for inputs in (x, test_x) if inputs.dtype != np.uint8]
+    if len(unscaled) == 1 and unscaled[0][:LOOKED_AT].max() > 1:
         got = f"{test_x.dtype} beside {x.dtype} in x, and only uint8 is divided by 255"
-        return data.with_doubts(f"test_x: got {got}; expected both as uint8, or both as floats, which stay as they are")
-    return data
+        return [f"test_x: got {got}; expected both as uint8, or both as floats, which stay as they are"]
+    return []
 
 
 def _examples(spec: Arrays, knob: str, array: Array, y: Array, file: HashedFile, tokens: bool) -> Examples:

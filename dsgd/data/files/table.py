@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import lru_cache, partial
 from pathlib import Path
@@ -155,12 +156,26 @@ def _read(spec: Table, wide: bool) -> DataSet:
             if not needs:
                 raise
             raise refusal(spec.file, [*needs, Need(f"with these settings, {error}", {})], given) from None
-    for table in tables:
-        if table.quote and not spec.line_breaks:
-            found = f"{table.quote} (if they are, remove the quotes)"
-            doubts.append(Need(found if table is tables[0] else f"{table.file}: {found}", {"line_breaks": True}))
+    if not spec.line_breaks:
+        doubts += _doubts_of_quotes(tables)
     if needs or data is None:
         raise refusal(spec.file, [*needs, *doubts], given)
+    return _with_doubts(spec, data, doubts)
+
+
+def _doubts_of_quotes(tables: Sequence[Cells]) -> list[Need]:
+    """Return a doubt for each table in which a cell in quotes may have swallowed rows."""
+    doubts = []
+    for table in tables:
+        if table.quote:
+            found = f"{table.quote} (if they are, remove the quotes)"
+            doubts.append(Need(found if table is tables[0] else f"{table.file}: {found}", {"line_breaks": True}))
+    return doubts
+
+
+def _with_doubts(spec: Table, data: DataSet, doubts: Sequence[Need]) -> DataSet:
+    """Return the data with the doubts that stop a training, and warn of the others."""
+    given = asdict(spec)
     for advice in doubts:
         if not advice.stops:
             remedy = as_overrides(settings_for([advice], given))

@@ -135,13 +135,11 @@ def read_column(
     values = _categories_of_texts(name, cells, composed, len(tables[0]), letter_case)
     doubts = [*values.doubts]
     if failures:
-        found = cell_at(tables, name, cells.index(failures[0]))[1]
-        doubts.append(
-            Need(f"{found}, which may be missing (if it is a category, see task.categories)", {"missing": "fill"})
-        )
-    if reading == "auto" and (amounts := _amounts(present)):
-        found = f"got {amounts} in column {name!r}, each of which becomes a category (write amounts as plain numbers)"
-        doubts.append(Need(found, {"categories": (name,)}))
+        _, cell = cell_at(tables, name, cells.index(failures[0]))
+        found = f"{cell}, which may be missing (if it is a category, see task.categories)"
+        doubts.append(Need(found, {"missing": "fill"}))
+    if reading == "auto":
+        doubts += _doubts_of_amounts(name, present)
     return replace(values, doubts=tuple(doubts))
 
 
@@ -328,14 +326,17 @@ def _classes_of_numbers(
     return values
 
 
-def _amounts(cells: Mapping[str, float]) -> str:
-    """Describe the different cells of a column of text, given with their numbers, if they seem to be amounts."""
+def _doubts_of_amounts(name: str, cells: Mapping[str, float]) -> list[Need]:
+    """Return a doubt if the different cells of a column of text, given with their numbers, seem to be amounts."""
     numbers = [cell for cell, value in cells.items() if math.isfinite(value)]
     texts = cells.keys() - {*numbers}
     are_characters = len(texts) > 1 and all(len(cell) == 1 and cell.isalnum() for cell in cells)
-    if numbers and not are_characters:
-        return f"numbers such as {numbers[0]!r} among texts such as {min(texts, default='')[:40]!r}"
     are_bins = sum(bool(RANGE.fullmatch(cell)) for cell in cells) > len(cells) / 2
-    if len(cells) > FEW_VALUES and all(map(AMOUNT.match, cells)) and not are_bins:
-        return f"{len(cells)} different texts such as {next(iter(cells))[:40]!r}"
-    return ""
+    if numbers and not are_characters:
+        given = f"numbers such as {numbers[0]!r} among texts such as {min(texts, default='')[:40]!r}"
+    elif len(cells) > FEW_VALUES and all(map(AMOUNT.match, cells)) and not are_bins:
+        given = f"{len(cells)} different texts such as {next(iter(cells))[:40]!r}"
+    else:
+        return []
+    found = f"got {given} in column {name!r}, each of which becomes a category (write amounts as plain numbers)"
+    return [Need(found, {"categories": (name,)})]

@@ -69,7 +69,7 @@ def warn_of_zeros(latency: np.ndarray, names: Sequence[str], where: str) -> None
         node = int(counts.argmax())
         warn(
             f"latency: got 0 for {zero.sum()} links{where}, {counts[node]} of them at node {shown(names[node])}; they "
-            f"take no time. If 0 means not measured, leave these cells empty, and set gaps=median"
+            "take no time. If 0 means not measured, leave these cells empty, and set gaps=median"
         )
 
 

@@ -21,14 +21,15 @@ from dsgd.data.changes import Versions
 from dsgd.data.conversion.labels import Kind
 from dsgd.data.conversion.origins import naming_rows
 from dsgd.data.conversion.spellings import LetterCase
-from dsgd.data.conversion.text_labels import check_letter_case
 from dsgd.data.download import Downloadable
 from dsgd.data.encoding import Scale
 from dsgd.data.examples import DataSet, Labels, Pixels
 from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import KnobError, bad_value
+from topologies.arguments import check_name
 from topologies.formats.files import version
+from topologies.formats.named_edges import LETTER_CASES
 
 GREY = ("1", "L", "LA")  # Pillow's modes
 LARGEST_SIZE = 1024
@@ -75,7 +76,7 @@ class HuggingFace(Downloadable):
         object.__setattr__(self, "path", str(self.path))
         if isinstance(self.x, list):
             object.__setattr__(self, "x", tuple(self.x))
-        check_letter_case(self.letter_case)
+        check_name("letter_case", self.letter_case, LETTER_CASES)
         if not self.path:
             raise bad_value("path", self.path, "a name on the Hub, or a folder")
         if self.size is not None and not 1 <= self.size <= LARGEST_SIZE:

@@ -16,7 +16,7 @@ from dsgd.data.conversion.items import Several
 from dsgd.data.conversion.labels import Array, Kind, stacked
 from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.conversion.stacking import Read, by_column, read_examples, room_for_rows
-from dsgd.data.conversion.text_labels import TextLabels, check_letter_case, text_labels
+from dsgd.data.conversion.text_labels import TextLabels, text_labels
 from dsgd.data.conversion.token_labels import (
     ANSWERS,
     DECODER_IDS,
@@ -33,6 +33,8 @@ from dsgd.data.examples import Examples
 from dsgd.ensemble.kernels.arguments import IDS, MASK, Argument
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.errors import InputError, bad_value
+from topologies.arguments import check_name
+from topologies.formats.named_edges import LETTER_CASES
 
 # What tokenizers and collators make for a model. Other columns of a table are no inputs, unless they are named.
 MODEL_INPUTS = (
@@ -64,7 +66,7 @@ class TextSettings:
     letter_case: LetterCase = field(default="auto", compare=False)
 
     def __post_init__(self) -> None:
-        check_letter_case(self.letter_case)
+        check_name("letter_case", self.letter_case, LETTER_CASES)
         if self.pad_id is not None and not (isinstance(self.pad_id, int | np.integer) and self.pad_id >= 0):
             raise bad_value("pad_id", self.pad_id, "the id of a token, as in tokenizer.pad_token_id")
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, get_args
+from typing import Any
 
 from dsgd.data.conversion.spellings import LetterCase, spellings_of
 from dsgd.data.conversion.values import class_names
 from dsgd.data.examples import DataSet
-from dsgd.errors import bad_value
 
 
 @dataclass(frozen=True)
@@ -34,12 +33,6 @@ class TextLabels:
         if self.names:
             data = replace(data, description=replace(data.description, classes=tuple(self.names)))
         return data.with_notes(*self.notes).with_doubts(*self.doubts)
-
-
-def check_letter_case(letter_case: str) -> None:
-    """Raise ValueError for an unknown rule."""
-    if letter_case not in get_args(LetterCase):
-        raise bad_value("letter_case", letter_case, f"one of {', '.join(get_args(LetterCase))}")
 
 
 def text_labels(column: str, trained: Iterable[Any], tested: Iterable[Any], letter_case: LetterCase) -> TextLabels:

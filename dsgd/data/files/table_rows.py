@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import numpy as np
 
@@ -18,13 +18,14 @@ from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_columns import ABSENT, NEARLY_A_NUMBER, WRITTEN, Values, cell_at, read_column, with_points
 from dsgd.data.files.table_files import SEPARATORS, Cells, number, read_cells
 from dsgd.errors import InputError, bad_value
+from topologies.formats.named_edges import LETTER_CASES
 
 OPTIONS: dict[str, Sequence[object]] = {
     "skip": range(10**6),
     "header": (True, False),
     "separator": (*SEPARATORS,),
     "decimal": ("auto", *WRITTEN),
-    "letter_case": get_args(LetterCase),
+    "letter_case": LETTER_CASES,
 }
 
 

@@ -4,7 +4,8 @@ import pytest
 
 from topologies import Static, Topology
 from topologies.formats.files import graph_from_file, matrix_from_file
-from topologies.node_names import graph_doubts, graph_summary, sorted_names
+from topologies.formats.named_edges import in_order
+from topologies.node_names import graph_doubts, graph_summary
 
 MARKET = "%%MatrixMarket matrix coordinate real general\n"
 
@@ -70,8 +71,8 @@ def test_a_quote_that_takes_rows_into_its_cell_is_refused(tmp_path):
 
 def test_numbers_in_names_sort_by_value_and_the_rest_as_text():
     names = ["0.25", "0.5", "10.0.0.2", "10.0.0.10", "Oslo", "c-a", "c1", "c_2", "c_10", "r2h10", "r10h2"]
-    assert sorted_names(names[::-1]) == names
-    assert sorted_names(["3", "-1", "-5"]) == ["-5", "-1", "3"]
+    assert in_order(names[::-1]) == [*reversed(range(len(names)))]
+    assert in_order(["3", "-1", "-5"]) == [2, 1, 0]
 
 
 @pytest.mark.filterwarnings("error")

@@ -6,7 +6,6 @@ import difflib
 import re
 import unicodedata
 from collections import Counter
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +16,7 @@ from topologies.arguments import InputError
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Hashable, Mapping, Sequence
 
 WeightedEdge = tuple[int, int, Any]  # sender, receiver, and the weight as it was given; None if it is missing
 
@@ -229,25 +228,24 @@ def normalized(name: str) -> str:
 
 
 def in_order(names: Sequence[Hashable], as_text: bool = False) -> list[int]:
-    """Return the indices of the names in the order of `sorted_names`. `as_text` does not apply to whole numbers."""
+    """Return the indices of the names in order: as text, but the numbers in them by value.
+
+    With `as_text`, n10 comes before n2. Names that are all whole numbers always go by value.
+
+    >>> in_order(["client_10", "client_2", "Oslo"])
+    [2, 1, 0]
+    """
     texts = [str(name) for name in names]
+    keys: Sequence[Any]
     try:
         keys = [int(text) for text in texts]
     except ValueError:
-        places = {text: place for place, text in enumerate(sorted(texts) if as_text else sorted_names(texts))}
-        keys = [places[text] for text in texts]
+        keys = texts if as_text else _natural_keys(texts)
     return sorted(range(len(keys)), key=keys.__getitem__)
 
 
-def sorted_names(names: Iterable[str]) -> list[str]:
-    """Sort names as text, but the numbers in them by value.
-
-    >>> sorted_names(["client_10", "client_2", "Oslo"])
-    ['Oslo', 'client_2', 'client_10']
-    """
-    texts = list(names)
-    with suppress(ValueError):
-        return sorted(texts, key=int)
+def _natural_keys(texts: Sequence[str]) -> list[tuple[str, str]]:
+    """Return each text with its numbers padded to one width, and the text itself for ties."""
     width = max(map(len, re.findall("[0-9]+", " ".join(texts))), default=0)
 
     def padded(number: re.Match[str]) -> str:
@@ -256,7 +254,7 @@ def sorted_names(names: Iterable[str]) -> list[str]:
             return f"{parts[0].zfill(width)}.{parts[1]}"
         return ".".join(part.zfill(width) for part in parts)
 
-    return sorted(texts, key=lambda text: (NUMBERS.sub(padded, text), text))
+    return [(NUMBERS.sub(padded, text), text) for text in texts]
 
 
 def shown(name: object) -> str:

@@ -267,11 +267,12 @@ def read_as_needed(
         lazy: The user's choice, or None.
         workers: The user's number of processes for lazy reading, or None.
     """
-    if workers is not None and lazy is not None and not lazy:
+    wants_memory = lazy is not None and not lazy
+    if wants_memory and workers is not None:
         raise bad_value("workers", workers, "none with lazy=False: such data are read once, into memory")
     if lazy or workers is not None:
         return read(True)
-    if lazy is not None or not (doubts := find_doubts()):
+    if wants_memory or not (doubts := find_doubts()):
         return read(False)
 
     try:
@@ -303,8 +304,7 @@ def _of_sources(
     mark: Callable[[DataSet], DataSet] = lambda data: data,
 ) -> Own:
     """Convert torch sources by their names in messages. `mark` adds their clients to the data set."""
-    one_draw = lazy is not None
-    if not one_draw:
+    if lazy is None:  # a function is called once, although its data are both compared and read
         trains = {name: returned_by(source) for name, source in trains.items()}
         tests = {name: returned_by(source) for name, source in tests.items()}
 
@@ -313,7 +313,7 @@ def _of_sources(
             wishes = Wishes(workers, classes, texts.labels, tokens, limit)
             readings = [mark(_lazily(trains, tests, wishes, texts.inputs, texts.pad_id))]
         else:
-            readings = [*map(mark, of_torch(trains, tests, classes, texts, tokens, limit, one_draw))]
+            readings = [*map(mark, of_torch(trains, tests, classes, texts, tokens, limit, one_draw=lazy is not None))]
         return Own(of, readings[0].sha256, readings[0], _readings=tuple(readings) if len(readings) > 1 else ())
 
     return read_as_needed(read, partial(doubts_of_reading_once, trains, tests), lazy, workers)

@@ -65,11 +65,13 @@ def _reach(rows: Array, following: Array) -> int:
     width = rows.itemsize * math.prod(rows.shape[2:])
     # Each shared piece counts once, since padding and backgrounds are the same in all pairs.
     shared = {_shared(row.tobytes(), other.tobytes(), width) for row, other in zip(rows, following, strict=True)}
-    shared.discard(b"")
-    if len(shared) < LEAST_PAIRS or len(shared) <= len(rows) / 2:
+    strides = [positions - len(piece) // width for piece in shared if piece]
+    # Windows have one stride, up to rounding, whereas sparse rows share zeros of any length.
+    usual = median_low(strides or [0])
+    regular = [stride for stride in strides if abs(stride - usual) <= 1]
+    if len(regular) < LEAST_PAIRS or len(regular) <= len(rows) / 2:
         return 0
-    stride = median_low(positions - len(piece) // width for piece in shared)
-    return math.ceil(positions / stride) - 1
+    return math.ceil(positions / min(regular)) - 1
 
 
 def _shared(row: bytes, following: bytes, width: int) -> bytes:

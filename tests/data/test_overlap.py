@@ -181,6 +181,8 @@ def ordinary_rows():
         "few bits": stream.integers(2, size=(12, 12)),
         "one-hot": rare,
         "sorted one-hot": rare[np.lexsort(rare.T)],
+        "one-hot of many": np.eye(60)[stream.integers(60, size=200)],
+        **{f"density {density}": stream.random((200, 500)) < density for density in (0.002, 0.01, 0.05, 0.2)},
         "framed images": framed,
         "template": np.hstack([template, stream.integers(50, size=(200, 6)), template]),
         "repeated rows": stream.random((50, 8)).repeat(4, axis=0),

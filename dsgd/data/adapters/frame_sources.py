@@ -170,15 +170,19 @@ def _of_arrays(
         rows = ((inputs, label, NO_COLUMNS) for inputs, label in tables.rows(found[name], x, y, name))
         read = read_examples(rows, f"{name}, row", input_of, label_of)
         parts.append(Read(tables.with_columns(read.examples, found[name], pixels), read.arguments))
+    examples, kind = [part.examples for part in parts], "classes" if by_class else settings.labels
+    if by_class and settings.labels == "auto" and np.asarray(next(iter(found[train][y]))).dtype.kind == "f":
+        # Whole floats may be a regression's, which `assembled` tells by the classes that they leave empty.
+        examples, kind = [replace(split, y=split.y.astype(float)) for split in examples], "auto"
     data = assembled(
-        parts[0].examples,
-        parts[1].examples,
-        "classes" if by_class else settings.labels,
+        examples[0],
+        examples[1],
+        kind,
         classes,
         names=called.names,
         encoding=_encoding(x),
         notes=[f"tested on the split {test!r}"] * (test != names[1]),
-        remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}"),
+        remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}, or labels='numbers'"),
     )
     data = called.describe(data).with_doubts(*doubts_of_ids(parts))
     return with_compared_names(data, _declared_classes(parts, found, [y]))

@@ -135,7 +135,7 @@ def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, token
         check_ids(test.examples.x, "test")
     elif not several:
         doubts = doubts_of_ids([train, test])
-    gaps = "say classes={classes}, or labels='numbers' for a regression"
+    gaps = "say classes={classes}, or labels='numbers' in from_torch for a regression"
     data = assembled(
         train.examples,
         test.examples,

@@ -76,8 +76,15 @@ def draws_of_loader(loader: Any) -> list[str]:
 
 def one_draw_doubts(name: str, draws: Iterable[str], *, trains: bool) -> list[str]:
     """Return the doubts about one pass over a source. Evaluation takes one draw of each example, lazy or not."""
-    wanted = "data that dsgd can draw anew in every step, or lazy=False in from_torch to keep one draw"
-    return [f"{name}: got {got}; expected {wanted}" for got in draws if trains or got == SAMPLER]
+    doubts = []
+    for got in draws:
+        if got == SAMPLER:
+            wanted = "a WeightedRandomSampler, or lazy=False in from_torch to keep only the examples of one epoch"
+            doubts.append(f"{name}: got {got}; expected {wanted}")
+        elif trains:
+            wanted = "data that dsgd can draw anew in every step, or lazy=False in from_torch to keep one draw"
+            doubts.append(f"{name}: got {got}; expected {wanted}")
+    return doubts
 
 
 def _indices(batches: Iterable[Any]) -> Iterator[Any]:

@@ -6,8 +6,9 @@ Windows of a text or a time series repeat their neighbours, so random held-out r
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import batched
 from statistics import median_low
 
 import numpy as np
@@ -20,6 +21,7 @@ from dsgd.ensemble.kernels.arguments import Argument
 COMPARED_PAIRS = 32
 LEAST_PAIRS = 8  # that overlap; fewer may agree by chance
 LEAST_POSITIONS = 2  # that two windows share
+LONG_SERIES = 10  # reaches; a shorter series would lose too many rows beside its own held-out ones
 WITHOUT_OVERLAP = "rows overlap, so the last are held out, and those that overlap them are dropped"
 
 
@@ -52,26 +54,33 @@ def neighbours(order: Labels) -> Labels:
 def reach_in(pairs: Array) -> int:
     """Return the number of following rows that a row overlaps, given the rows of some `neighbours`."""
     reaches = [0]
-    for axis in range(1, pairs.ndim):  # any axis may be the time
-        windows = np.moveaxis(pairs, axis, 1)
-        reaches.append(_reach(windows[::2], windows[1::2]))
-        reaches.append(_reach(windows[1::2], windows[::2]))  # the newest value first, as in lag_1, lag_2, ...
+    for windows in _along_each_axis(pairs):
+        if strides := _strides(windows):
+            reaches.append(math.ceil(windows.shape[1] / min(strides)) - 1)
     return max(reaches)
 
 
-def _reach(rows: Array, following: Array) -> int:
-    """Return the reach of windows (pairs, positions, ...) if most of them end as the following ones begin."""
-    positions = rows.shape[1]
-    width = rows.itemsize * math.prod(rows.shape[2:])
+def _along_each_axis(rows: Array) -> Iterator[Array]:
+    """Yield the rows as windows (rows, positions, ...), since any axis may be the time."""
+    for axis in range(1, rows.ndim):
+        windows = np.moveaxis(rows, axis, 1)
+        yield windows
+        yield windows[:, ::-1]  # the newest value first, as in lag_1, lag_2, ...
+
+
+def _strides(pairs: Array) -> set[int]:
+    """Return the strides of pairs of windows if most first ones end as the second ones begin; else nothing."""
+    if np.count_nonzero(pairs) <= len(pairs):  # one-hot rows
+        return set()
+    positions, width = pairs.shape[1], pairs.itemsize * math.prod(pairs.shape[2:])
     # Each shared piece counts once, since padding and backgrounds are the same in all pairs.
-    shared = {_shared(row.tobytes(), other.tobytes(), width) for row, other in zip(rows, following, strict=True)}
+    shared = {_shared(row.tobytes(), following.tobytes(), width) for row, following in batched(pairs, 2, strict=True)}
     strides = [positions - len(piece) // width for piece in shared if piece]
     # Windows have one stride, up to rounding, whereas sparse rows share zeros of any length.
     usual = median_low(strides or [0])
     regular = [stride for stride in strides if abs(stride - usual) <= 1]
-    if len(regular) < LEAST_PAIRS or len(regular) <= len(rows) / 2:
-        return 0
-    return math.ceil(positions / min(regular)) - 1
+    is_most = len(regular) >= LEAST_PAIRS and len(regular) > len(pairs) / 4
+    return {*regular} if is_most else set()
 
 
 def _shared(row: bytes, following: bytes, width: int) -> bytes:
@@ -100,21 +109,20 @@ class Split:
         return data.with_notes(*self.notes).with_doubts(*self.doubts)
 
 
-def last_rows(rows: Labels, y: Array, size: int, reach: int, sites: Array | None = None) -> Split:
+def last_rows(examples: Examples, rows: Labels, size: int, reach: int, sites: Array | None = None) -> Split:
     """Hold out the last `size` windows, and train on those that overlap none of them.
 
-    Each site holds out its own last rows, in proportion, as does each class of data that are sorted by class.
+    Each site holds out its own last rows, in proportion. Without sites, each of the `_series` does.
 
     Args:
+        examples: The windows.
         rows: The row of each example in the user's data.
-        y: The labels.
         size: The number of examples to hold out.
         reach: The number of following rows that a row overlaps.
         sites: The client of each example, if it has one.
     """
-    if sites is None:
-        sites = y if _is_sorted_by_class(y[np.argsort(rows)]) else np.zeros(len(rows))
-    _, groups, sizes = np.unique(sites, return_inverse=True, return_counts=True)
+    names = _series(examples, np.argsort(rows), reach) if sites is None else sites
+    _, groups, sizes = np.unique(names, return_inverse=True, return_counts=True)
     places = np.empty(len(rows), np.int64)  # in the order of the groups, and within a group in that of the rows
     places[np.lexsort((rows, groups))] = np.arange(len(rows))
     after = np.cumsum(sizes)[groups] - 1 - places  # the group's later rows
@@ -123,13 +131,12 @@ def last_rows(rows: Labels, y: Array, size: int, reach: int, sites: Array | None
 
     # Clients may have successive pieces of one series, or a series each, whose rows alternate in a table.
     overlapping = _are_near(rows, rows[tested], reach)
-    overlapping |= _are_near(places + reach * groups, places[tested] + reach * groups[tested], reach)
-    if len(np.unique(groups[~overlapping])) == len(sizes):
+    apart = places + 3 * reach * groups
+    overlapping |= _are_near(apart, apart[tested], reach)
+    if len(np.unique(groups[~overlapping])) >= (1 if sites is None else len(sizes)):
         return Split(np.flatnonzero(~overlapping), tested, (WITHOUT_OVERLAP,))
-    whose = "of a client or class " if len(sizes) > 1 else ""
-    got = (
-        f"windows that overlap the next {reach:,}, so that all training rows {whose}overlap the {size:,} held-out ones"
-    )
+    whose = "of a client " if sites is not None and len(sizes) > 1 else ""
+    got = f"windows that overlap the next {reach:,}, so all training rows {whose}overlap the {size:,} held-out ones"
     doubt = f"task: got {got}; expected more rows, or splits of your own, as in task=(train, validation, test)"
     return Split(np.delete(np.arange(len(rows)), tested), tested, (WITHOUT_OVERLAP,), (doubt,))
 
@@ -143,17 +150,33 @@ def without_leak(data: DataSet, rows: Labels, split: Split) -> Split:
     reach = reach_of(data.train, np.argsort(rows[trained]), data.arguments)
     if not reach:
         return split
-    y = np.zeros(len(rows), np.int64)
-    if data.targets == "classes" and len(data.train) + len(data.test) == len(rows):
-        y[split.trained], y[split.tested] = data.train.y, data.test.y
-    return last_rows(rows, y, len(split.tested), reach)
+    whole = Examples(np.zeros(len(rows), np.float32), np.zeros(len(rows)))
+    if len(data.train) + len(data.test) == len(rows):
+        order = np.argsort(np.concatenate([split.trained, split.tested]))
+        whole = replace(whole, y=np.concatenate([data.train.y, data.test.y])[order])
+        if data.train.in_memory:
+            whole = replace(whole, x=np.concatenate([data.train.x, data.test.x])[order])
+    return last_rows(whole, rows, len(split.tested), reach)
 
 
-def _is_sorted_by_class(y: Array) -> bool:
-    return y.ndim == 1 and y.dtype.kind in "iu" and np.count_nonzero(np.diff(y)) == len(np.unique(y)) - 1
+def _series(examples: Examples, order: Labels, reach: int) -> Labels:
+    """Number the long series of windows that follow each other. The rest is one, or one per class if sorted so."""
+    y = examples.y[order]
+    is_sorted = y.ndim == 1 and y.dtype.kind in "iu" and np.count_nonzero(np.diff(y)) == len(np.unique(y)) - 1
+    rest = -1 - np.unique(y, return_inverse=True)[1] if is_sorted else -1
+
+    continues = np.zeros(len(order) - 1, bool)
+    for windows in _along_each_axis(examples.x) if examples.in_memory else ():
+        for stride in _strides(windows[neighbours(order)]):
+            ends = windows[order[:-1], stride : stride + LEAST_POSITIONS]
+            continues |= (ends == windows[order[1:], :LEAST_POSITIONS]).reshape(len(ends), -1).all(axis=1)
+    series = np.concatenate([[0], np.cumsum(~continues)])
+    numbers = np.empty(len(order), np.int64)
+    numbers[order] = np.where(np.bincount(series)[series] >= LONG_SERIES * reach, series, rest)
+    return numbers
 
 
-def _are_near(rows: Labels, others: Labels, reach: int) -> Array:
-    """Return which rows are at most `reach` from one of the others."""
-    others = np.sort(others)
-    return others.searchsorted(rows + reach, side="right") > others.searchsorted(rows - reach)
+def _are_near(rows: Labels, held_out: Labels, reach: int) -> Array:
+    """Return which rows overlap a held-out row. Later rows do so for longer, since their inputs have its labels."""
+    held_out = np.sort(held_out)
+    return held_out.searchsorted(rows + reach, side="right") > held_out.searchsorted(rows - 2 * reach - 1)

@@ -109,7 +109,7 @@ def test_each_index_list_holds_out_its_own_last_windows():
     Path("lists.json").write_text(json.dumps([[*range(start, start + 97)] for start in (0, 97, 194)]))
     task = dsgd.Task(with_validation(source(x, y), 30), dsgd.data.IndexLists("lists.json"))
     result = dsgd.train(task=task, model="linear", n=3, batch_size=4, steps=1)
-    assert [(rows[0], rows[-1]) for rows in result.nodes.indices] == [(0, 79), (104, 176), (201, 273)]
+    assert [(rows[0], rows[-1]) for rows in result.nodes.indices] == [(0, 79), (112, 176), (209, 273)]
     data = result.run.task.data.load()
     check_apart(data.train, data.validation)
 
@@ -119,6 +119,29 @@ def test_recordings_that_are_sorted_by_class_keep_every_class_in_both_splits():
     data = HeldOut(source(x, torch.arange(3).repeat_interleave(len(x) // 3)), 60).load()
     assert np.bincount(data.test.y).tolist() == [20, 20, 20]
     assert not np.intersect1d(data.train.x, data.test.x).size
+
+
+@pytest.mark.parametrize("task", [lambda x, y: (x, y), lambda x, y: HeldOut(source(x, y), 291)])
+def test_each_of_several_series_holds_out_its_own_last_windows(task):
+    series = [forecasts(seed=seed) for seed in range(5)]
+    data = dsgd.Run(task=task(*map(torch.cat, zip(*series, strict=True)))).task.data.load()
+    assert set(np.bincount(data.test.y[:, 0].astype(int))) == {58, 59}
+    check_apart(data.train, data.test)
+
+
+def test_held_out_labels_are_not_the_next_clients_inputs():
+    x, y = forecasts(length=12, horizon=12)
+    pieces = [TensorDataset(*piece) for piece in zip(x.chunk(3), y.chunk(3), strict=True)]
+    data = HeldOut(per_replica(pieces, pieces[0]), 30).load()
+    assert not np.intersect1d(data.test.y, data.train.x).size
+
+
+def test_a_table_of_successive_sites_keeps_every_value_of_by_column():
+    header, *lines = Path(write_lags("lags.csv", 10)).read_text().splitlines()
+    Path("lags.csv").write_text("\n".join([header, *sorted(lines, key=lambda line: line[:2])]))
+    task = {"name": "table", "file": "lags.csv", "labels": "numbers", "partition": {"name": "by_column", "by": "site"}}
+    nodes = dsgd.train(task=task | {"standardise_labels": True}, model="linear", steps=1).nodes
+    assert [len(rows) for rows in nodes.indices] == [95 - 19 - 4] + [95 - 19 - 4 - 9] * 9
 
 
 def write_lags(name, sites=1):
@@ -183,6 +206,7 @@ def ordinary_rows():
         "sorted one-hot": rare[np.lexsort(rare.T)],
         "one-hot of many": np.eye(60)[stream.integers(60, size=200)],
         **{f"density {density}": stream.random((200, 500)) < density for density in (0.002, 0.01, 0.05, 0.2)},
+        "one-hot hours": np.eye(24)[np.arange(200) % 24],
         "framed images": framed,
         "template": np.hstack([template, stream.integers(50, size=(200, 6)), template]),
         "repeated rows": stream.random((50, 8)).repeat(4, axis=0),

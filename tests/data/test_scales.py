@@ -97,6 +97,8 @@ def test_bytes_in_only_one_split_are_refused_unless_the_other_is_scaled(tmp_path
 def test_whole_floats_of_a_frame_that_leave_classes_empty_are_refused():
     columns = {"x": [[row / 30] for row in range(30)], "label": [20.0 + 2 * row for row in range(30)]}
     splits, small = {"train": columns, "test": columns}, {"model": "linear", "n": 2, "batch_size": 2, "steps": 1}
-    with pytest.raises(dsgd.UserError, match="whole numbers as floats.*labels='numbers'"):
+    with pytest.raises(dsgd.UserError, match=r"whole numbers as floats.*labels='numbers'"):
         dsgd.train(task=dsgd.data.from_hugging_face(splits, x="x"), **small)
-    assert dsgd.train(task=dsgd.data.from_hugging_face(splits, x="x", classes=80), **small).model()[1].out_features == 80
+    assert (
+        dsgd.train(task=dsgd.data.from_hugging_face(splits, x="x", classes=80), **small).model()[1].out_features == 80
+    )

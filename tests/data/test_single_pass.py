@@ -134,6 +134,17 @@ def test_a_loader_that_dsgd_splits_keeps_its_weights():
     assert {*Y[rows].tolist()} == {1, 2}
 
 
+def test_draws_in_a_later_part_are_found():
+    class Jittered(torch.utils.data.TensorDataset):
+        def __getitem__(self, index):
+            x, y = super().__getitem__(index)
+            return x + torch.randn(3), y
+
+    arrays = torch.rand(100, 3), torch.arange(100) % 2
+    plain = torch.utils.data.TensorDataset(*arrays)
+    assert not from_torch(plain + Jittered(*arrays), plain).load().train.in_memory
+
+
 def test_a_few_reads_find_the_draws():
     reads = []
     large = type("Large", (Made,), {"__len__": lambda self: 5000})(lambda i: reads.append(i) or (torch.rand(2), i % 3))

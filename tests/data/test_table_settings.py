@@ -194,8 +194,8 @@ def test_a_last_row_of_sums_is_dropped_or_kept_by_a_setting():
 
 
 def test_another_last_row_stays_and_an_incomplete_one_is_dropped_as_missing():
-    data = Table(write(SALES + "north,400,5.0\n"), labels="numbers", totals="drop").load()
-    assert len(data.train) + len(data.test) == 25
+    data = Table(write(SALES + "north,400,5.0\n"), labels="numbers").load()
+    assert (len(data.train) + len(data.test), data.description.doubts) == (25, ())
     assert not Table(write(SALES + "Total,420,\n"), labels="numbers", missing="drop").load().description.doubts
 
 
@@ -375,3 +375,21 @@ def test_the_command_shows_a_warning_once_and_without_a_source():
     command = [sys.executable, "-m", "dsgd.cli", *words, "steps=1", "backend=processes", "backend.actors=2"]
     err = subprocess.run(command, capture_output=True, text=True, check=True).stderr
     assert [line[:15] for line in err.splitlines() if "usual learning rates" in line] == ["warning: 0.csv:"]
+
+
+def test_a_row_of_totals_above_a_note_is_dropped_and_no_other_row():
+    clean = "town,w,label\n" + "".join(f"{'pq'[row % 2]}town,{row % 7},{row % 5}\n" for row in range(30))
+    endings = {"clean": "", "noted": "Total,85,60\n\nSource: a survey,,\n", "averaged": "Total,85,60\nMean,2.8,2\n"}
+    for name, ending in endings.items():
+        Path(f"{name}.csv").write_text(clean + ending)
+    read = {"labels": "numbers", "missing": "drop", "standardise_labels": True}
+    assert "line 32: got the sums" in Table("noted.csv", **read).load().description.doubts[0]
+    assert Table("noted.csv", totals="drop", **read).load().sha256 == Table("clean.csv", **read).load().sha256
+    with pytest.raises(ValueError, match="totals: got 'drop'"):
+        Table("averaged.csv", totals="drop", **read).load()
+
+
+def test_genotypes_are_not_merged_unasked():
+    data = Table(write(label=["AA", "Aa", "aa"])).load()
+    assert data.description.classes == ("AA", "Aa", "aa")
+    assert "letter_case=keep" in data.description.doubts[0]

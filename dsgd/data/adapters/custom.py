@@ -62,9 +62,16 @@ class Own:
         return self if data is self.data else replace(self, sha256=data.sha256, data=data)
 
     def with_doubts(self, *doubts: str) -> Own:
-        """Return the data set with further reasons to refuse a training, in each of its readings."""
-        data = self.data.with_doubts(*doubts)
-        readings = tuple(data if one is self.data else one.with_doubts(*doubts) for one in self._readings)
+        """Return the data set with further reasons to refuse a training."""
+        return self._described(lambda data: data.with_doubts(*doubts))
+
+    def with_notes(self, *notes: str) -> Own:
+        """Return the data set with further notes on what its reader did."""
+        return self._described(lambda data: data.with_notes(*notes))
+
+    def _described(self, describe: Callable[[DataSet], DataSet]) -> Own:
+        data = describe(self.data)
+        readings = tuple(data if one is self.data else describe(one) for one in self._readings)
         return replace(self, data=data, _readings=readings)
 
 
@@ -281,7 +288,7 @@ def read_as_needed(
     except InputError as error:
         obstacle = f"lazy reading has failed ({error})"
     else:
-        return replace(unread, data=unread.data.with_notes(DRAWN_ANEW))
+        return unread.with_notes(DRAWN_ANEW)
     return read(False).with_doubts(*doubts, obstacle)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.conversion.loaders import collated, index_batches
+from dsgd.data.representatives import seeded_sample
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.errors import ignoring_errors
 
@@ -40,10 +41,11 @@ def readable(value: Any) -> Any:
 
 
 def draws_of_indexed(source: Any) -> list[str]:
-    """Compare two reads of the first examples of a data set."""
+    """Compare two reads of some examples of a data set."""
     differs = False
     with _reading_again():
-        differs = any(signature(source[i]) != signature(source[i]) for i in range(min(READ_AGAIN, len(source))))
+        spread = seeded_sample(len(source), READ_AGAIN).tolist()  # only a part or a class may be augmented
+        differs = any(signature(source[i]) != signature(source[i]) for i in spread)
     return ["a data set with random transforms"] if differs else []
 
 

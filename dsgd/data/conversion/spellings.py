@@ -71,8 +71,8 @@ def plain_spelling(text: str, letter_case: LetterCase) -> str:
     if letter_case == "ignore":
         folded = unicodedata.normalize("NFKC", plain).casefold()
         return folded.rstrip(".") or folded
-    # Single letters are often codes, or the classes of handwriting, in which case matters.
-    return plain if len(plain) == 1 else plain.casefold()
+    # Single letters are often codes, or the classes of handwriting, in which case matters. So it does in Aa and aa.
+    return plain if len({*plain.casefold()}) == 1 else plain.casefold()
 
 
 def _alike(texts: Iterable[str], letter_case: LetterCase) -> list[list[str]]:

@@ -26,7 +26,7 @@ from dsgd.data.conversion.labels import Array, kind_of
 from dsgd.data.conversion.scales import scale_of, standardised_labels
 from dsgd.data.conversion.values import LARGEST
 from dsgd.data.encoding import Encoding, Scale
-from dsgd.data.examples import DataSet, Inputs
+from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
 from dsgd.ensemble.resources import host_memory
@@ -168,7 +168,7 @@ def _load(spec: Libsvm, versions: Versions, wide: bool = False) -> DataSet:
     reach = reach_in(x[neighbours(np.arange(count))])
     if reach and not spec.test:
         labels = y.astype(np.int64) if _are_classes(spec, y) else y
-        split = last_rows(np.arange(count), labels, len(tested), reach)
+        split = last_rows(Examples(x, labels), np.arange(count), len(tested), reach)
         trained, tested = split.trained, split.tested
     scales = []
     if spec.standardise:

@@ -139,10 +139,13 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     totals = _rows_of_totals(tables, [*inputs, label]) if label and spec.totals != "keep" else {}
     if totals and spec.totals == "drop":
         # The columns are read again, since the sums may have changed their kind.
-        tables = [table.without_last_row() if k in totals else table for k, table in enumerate(tables)]
+        starts = np.cumsum([0, *map(len, tables)])
+        tables = [table.head(totals[k][0] - starts[k]) if k in totals else table for k, table in enumerate(tables)]
         inputs, label, owner = _columns(spec, tables, categories)
         notes.append(f"{_counted(len(totals), 'row', 'of totals')} dropped")
         totals = {}
+    elif label and spec.totals == "drop":
+        raise bad_value("totals", "drop", "a table whose last numbers are the sums of its columns: delete other rows")
     first = tables[0]
     used = [*filter(None, (label, owner)), *inputs]
     doubts = [*first.doubts]
@@ -164,7 +167,7 @@ def examples_of(spec: Settings, tables: Sequence[Cells], wide: bool = False) -> 
     split = Split(*_split(spec, tables, count, len(kept), owners))
     reach = _reach(inputs, kept[:count], owners)
     if reach and len(tables) == 1:
-        split = _last_windows(label, kept, len(split.tested), reach, owners)
+        split = _last_windows(inputs, label, kept, len(split.tested), reach, owners)
     trained = split.trained
     _check_inputs(inputs, kept[trained], categories)
     if spec.missing == "refuse":
@@ -238,10 +241,13 @@ def _doubts_of_ids(inputs: Sequence[Values], label: Values | None, rows: int, ca
     return [Need(f"got {given} (to keep it, list the inputs in task.x)", {"without": tuple(ids)})]
 
 
-def _last_windows(label: Values | None, kept: Array, size: int, reach: int, owners: Array | None) -> Split:
+def _last_windows(
+    inputs: Sequence[Values], label: Values | None, kept: Array, size: int, reach: int, owners: Array | None
+) -> Split:
     """Return the split by `last_rows`, with the training rows shuffled as those of any table."""
     classes = label.cells[kept] if label and label.texts else np.zeros(len(kept))
-    split = last_rows(kept, classes.astype(np.int64), size, reach, owners)
+    x = np.column_stack([column.cells[kept] for column in inputs if column.texts is None])
+    split = last_rows(Examples(x, classes.astype(np.int64)), kept, size, reach, owners)
     return replace(split, trained=generator(0, "table").permutation(split.trained))
 
 
@@ -415,12 +421,14 @@ def _rows_of_totals(tables: Sequence[Cells], columns: Sequence[Values]) -> dict[
     totals, end = {}, 0
     for k, table in enumerate(tables):
         start, end = end, end + len(table)
-        numbers = [one.cells[start:end] for one in columns if one.texts is None and abs(one.cells[end - 1]) > 0]
+        numeric = [one.cells[start:end] for one in columns if one.texts is None]
+        last = len(table) - 1
+        while last and numeric and all(np.isnan(cells[last]) for cells in numeric):  # notes below the table
+            last -= 1
+        numbers = [cells[: last + 1] for cells in numeric if abs(cells[last]) > 0]
         if numbers and sum(map(is_sum, numbers)) >= len(numbers) / 2:
-            found = (
-                f"{table.place(len(table) - 1)}: got the sums of the columns (if they are an example, task.totals=keep)"
-            )
-            totals[k] = end - 1, Need(f"{table.file}: {found}" if k else found, {"totals": "drop"})
+            found = f"{table.place(last)}: got the sums of the columns (if they are an example, task.totals=keep)"
+            totals[k] = start + last, Need(f"{table.file}: {found}" if k else found, {"totals": "drop"})
     return totals
 
 

@@ -73,10 +73,10 @@ class Cells:
         """Return the place of a row in the file, for messages."""
         return f"{'line' if self.separator else 'row'} {self.lines[row]}"
 
-    def without_last_row(self) -> Cells:
-        """Return the other rows."""
-        columns = {name: text.rpartition("\n")[0] for name, text in self.columns.items()}
-        return replace(self, columns=columns, lines=self.lines[:-1])
+    def head(self, count: int) -> Cells:
+        """Return the first rows."""
+        columns = {name: "\n".join(text.split("\n")[:count]) for name, text in self.columns.items()}
+        return replace(self, columns=columns, lines=self.lines[:count])
 
     def find(self, wanted: str) -> str | None:
         """Return the name of a column, given in any letter case, or by a number from the end; None if there is none."""

@@ -7,6 +7,7 @@ Claim      He, Karimireddy and Jaggi 2022 (arXiv 2202.01545) have clipped gossip
            Both need a well-connected graph for their proofs. This one is too sparse for them, and can refute neither.
 Measured   The last test accuracy of the worst honest replica on Fashion-MNIST: a small MLP, 7 neighbours each, classes
            split by Dirichlet(1). Each seed has its own partition and attackers. Attacks forge models, not updates.
+           Attackers keep their shards, so honest nodes have the same data with and without an attack.
 Tuning     All runs have one schedule of the learning rate. Clipped gossip gets one radius for all attacks: that whose
            worst attack leaves the most accuracy on held-out training images, on a tuning seed.
 Controls   Attackers that send the honest mean cost no accuracy: it is not the loss of their data that harms. Replicas
@@ -115,7 +116,7 @@ def runs_after(settings: Settings, found: Results) -> dict[Key, Run]:
 def _run(settings: Settings, data: DataSource, rule: str, attack: str, radius: float, seed: int) -> Run:
     hostile: dict[str, Any] = {"local_steps": settings.steps + 1} if rule == ALONE else {}
     if attack != NOBODY:
-        hostile["attack"] = {**{**ATTACKS, **CONTROL}[attack], "attackers": settings.attackers}
+        hostile["attack"] = {**{**ATTACKS, **CONTROL}[attack], "attackers": settings.attackers, "own_shards": True}
     if rule in RULES:
         own = {"radius": radius} if rule == CLIPPED else {"attackers": settings.attackers}
         hostile["aggregation"] = {"name": RULES[rule], **own}

@@ -1,6 +1,8 @@
 """The pickles of every release open, though modules have moved and classes have gained fields."""
 
+import json
 import pickle
+import sys
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
@@ -69,3 +71,20 @@ def test_a_result_of_0_4_that_took_probabilities_for_logits_is_not_measured():
     assert isinstance(result.model(), nn.Sequential)
     with pytest.raises(dsgd.UserError, match="probabilities for logits"):
         result.measure("accuracy")
+
+
+@pytest.mark.slow
+def test_a_result_of_0_7_keeps_its_spellings_and_shards_or_names_its_fault(monkeypatch):
+    monkeypatch.chdir(Path(__file__).parent / "released/0.7.0/data")
+    monkeypatch.syspath_prepend(Path.cwd())
+    try:
+        results, facts = pickle.loads(Path("results.pickle").read_bytes()), sys.modules["runs"].facts
+    finally:
+        sys.modules.pop("runs", None)
+    stored = json.loads(Path("facts.json").read_text())
+    for name in ("spellings", "attack", "refitted", "windows"):
+        assert facts(results[name]) == stored[name]
+    for name, fault in {"lags": "overlapped", "custom_attack": "attackers took data"}.items():
+        assert results[name].model()
+        with pytest.raises(dsgd.UserError, match=fault):
+            results[name].measure("accuracy")

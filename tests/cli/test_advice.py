@@ -162,11 +162,12 @@ def test_the_report_of_a_language_model_leads_with_perplexity():
 
 FILE = """import torch
 from torch import nn
-from torch.utils.data import DataLoader, TensorDataset, WeightedRandomSampler
+from torch.utils.data import DataLoader, TensorDataset
 x, ids = torch.randn(40, 4), torch.randint(5, (40, 4))
 classes = torch.arange(40) % 3
-class Noisy(TensorDataset):
-    def __getitem__(self, i): return x[i] + torch.randn(4), classes[i]
+class Drawn:
+    def __len__(self): return 40
+    def __iter__(self): return iter(torch.randint(40, (40,)).tolist())
 def net({arguments}): return nn.Sequential({layers})
 def load(): return [{data}] * 2
 criterion = {loss}
@@ -189,11 +190,8 @@ MISTAKES = {  # a text of the message, with the fields of FILE and further words
     "a class at each position": {"layers": "nn.Linear(4, 20), nn.Unflatten(1, (4, 5))", "data": "(x, ids.float())"},
     "for tokens": {"layers": "nn.Embedding(5, 5)", "data": "[*ids]"},
     "a model can copy": {"layers": "nn.Embedding(5, 5)", "data": "(ids, ids)"},
+    "keep only the examples of one epoch": {"data": "DataLoader(TensorDataset(x, classes), 8, sampler=Drawn())"},
     "pads texts": {"layers": EMBEDS, "data": "[(row[: 2 + y], y) for row, y in zip(ids, classes)]"},
-    "anew in every step": {"data": "Noisy(x)"},
-    "WeightedRandomSampler's": {
-        "data": "DataLoader(TensorDataset(x, classes), 8, sampler=WeightedRandomSampler(1.0 + classes, 40))"
-    },
 }
 SETTINGS = re.compile(r"(?:\b(?:task\.reader\.\w+|model\.\w+|loss[.\w]*)=\w+ ?)+")
 

@@ -307,9 +307,8 @@ def test_clients_are_not_taken_for_splits_silently():
     a, b, c = (TensorDataset(torch.randn(k, 2), torch.arange(k) % 2) for k in (4, 6, 8))
     data = data_set_of([(b, a), (c, a), (c, a)])
     assert (len(data.train), len(data.test), data.validation) == (22, 12, None)
-    assert "three clients" in data_set_of([a, b, c]).description.doubts[0]
     with pytest.warns(UserWarning, match="three clients"):
-        assert not data_set_of((a, b, c)).description.doubts
+        assert not data_set_of([a, b, c]).description.doubts
     unfit, left_out = (data_set_of({"train": c, "val": split, "test": a}) for split in ([], None))
     assert unfit.sha256 == left_out.sha256 == from_torch(c, a).sha256
     assert "got the split 'val'" in unfit.description.doubts[0]

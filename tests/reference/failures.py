@@ -10,22 +10,22 @@ def no_attack(s):
     return None
 
 
-def sign_flip(s, attackers, scale):
+def sign_flip(s, attackers, scale, own_shards):
     """Xie et al. 2019."""
     return lambda x, i, honest, lying: -scale * x[honest].mean(0)
 
 
-def little_is_enough(s, attackers, z):
+def little_is_enough(s, attackers, z, own_shards):
     """Baruch et al. 2019."""
     return lambda x, i, honest, lying: x[honest].mean(0) + z * x[honest].std(0, correction=int(len(honest) > 1))
 
 
-def mimic(s, attackers, target):
+def mimic(s, attackers, target, own_shards):
     """Karimireddy et al. 2022."""
     return lambda x, i, honest, lying: x[min(honest, key=lambda j: (j - target) % len(x))]
 
 
-def dissensus(s, attackers, strength):
+def dissensus(s, attackers, strength, own_shards):
     """He et al. 2022."""
     return lambda x, i, honest, lying: x[i] - strength * s.W[i, honest] @ (x[honest] - x[i]) / s.W[i, lying].sum()
 

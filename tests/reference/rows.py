@@ -212,11 +212,11 @@ ROWS = {
     ],
     "attack": [
         row("none", failures.no_attack),
-        row("sign_flip", failures.sign_flip, attackers=1, scale=0.5),
-        row("noise", None, attackers=[1], deviation=0.05, centred=True),
-        row("little_is_enough", failures.little_is_enough, attackers=[1], z=0.8),
-        row("mimic", failures.mimic, attackers=[0], target=2),
-        row("dissensus", failures.dissensus, attackers=[1, 3], strength=0.7),
+        row("sign_flip", failures.sign_flip, attackers=1, scale=0.5, own_shards=True),
+        row("noise", None, attackers=[1], deviation=0.05, centred=True, own_shards=True),
+        row("little_is_enough", failures.little_is_enough, attackers=[1], z=0.8, own_shards=True),
+        row("mimic", failures.mimic, attackers=[0], target=2, own_shards=True),
+        row("dissensus", failures.dissensus, attackers=[1, 3], strength=0.7, own_shards=True),
         row("flipped_labels", failures.flipped_labels, attackers=2),
     ],
     # Among four replicas, only the complete graph always has the neighbours for a rule that withstands one attacker.

@@ -225,8 +225,8 @@ def check_tables(copy, results):
         assert tables
         for rows in tables.values():
             assert any(row <= rows[-1].items() for row in stored)
-        has_accuracy = "test_accuracy_mean_model" in rows[-1]
-        assert copy.succeed(f"table {folder}" if has_accuracy else f"table {folder} --y test_loss")
+        is_regression = "test_loss_mean_model" in rows[-1] and "test_accuracy_mean_model" not in rows[-1]
+        assert copy.succeed(f"table {folder} --y test_loss" if is_regression else f"table {folder}")
 
 
 def whole_and_warned(fault):
@@ -915,6 +915,8 @@ def equal_to_new_runs(copy, attempt):
     assert runs.keys() == new.keys()
     for name, then in read_json("pickled_runs.json").items():
         new[name] = new[name].with_settings(fair_twins=runs[name].fair_twins)  # a pickle has its release's default
+        if new[name].forgers:
+            new[name] = new[name].with_settings(**{"attack.own_shards": True})
         assert runs[name] == new[name]
         assert runs[name].with_settings(seed=1) == new[name].with_settings(seed=1)
         check_row(dsgd.train(runs[name]).history[-1], then)

@@ -110,7 +110,6 @@ DOUBTFUL_DATA = {
     "large_ids": "float32 rounds",
     "class_numbers": "class_to_idx",
     "validation": "the split 'validation'",
-    "three": "three clients",
     "lists": "partition.counts",
     "edge_weights": "weights=auto",
     "node_number": "name in quotes",
@@ -121,7 +120,7 @@ DOUBTFUL_DATA = {
 }
 # These continue with the nodes, shards and replicas that they had.
 KEPT_DATA = "owners numbered_file numbered_graph capitals node_letters attack"
-ALL_DATA = " ".join([*WRONG_DATA, *DOUBTFUL_DATA, KEPT_DATA, "source other_clients"])
+ALL_DATA = " ".join([*WRONG_DATA, *DOUBTFUL_DATA, KEPT_DATA, "source three other_clients"])
 
 
 def data_row(folders, operation, outcome, thorough=""):
@@ -220,7 +219,7 @@ TABLE = [
     data_row("lags spellings refitted owners numbered_file capitals attack", o.load, o.as_trained),
     *(data_row(interrupted(name), o.resume_own_run, o.refused(why, WARM_START)) for name, why in WRONG_DATA.items()),
     *(data_row(interrupted(name), o.resume_own_run, o.refused(why)) for name, why in DOUBTFUL_DATA.items()),
-    data_row(interrupted(f"{KEPT_DATA} source other_clients"), o.resume_own_run, o.continued),
+    data_row(interrupted(f"{KEPT_DATA} source three other_clients"), o.resume_own_run, o.continued),
     data_row(interrupted(KEPT_DATA), "resume {}", o.continued, thorough="0.7"),
     data_row(interrupted("lags spellings"), "resume {}", o.refused(WARM_START)),
     data_row(interrupted("ids"), "resume {}", o.refused("task.without")),

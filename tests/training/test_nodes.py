@@ -79,7 +79,8 @@ def test_nodes_keep_their_numbers_in_memory_and_without_the_code(tmp_path, undra
     for result in dsgd.train(run), dsgd.load(tmp_path):
         check_scores(result, [1, 2])
         check_counts(pickle.loads(pickle.dumps(result.nodes)))
-        assert sorted(np.concatenate(result.nodes.indices)) == [*range(90)]
+        honest = [shard for node, shard in enumerate(result.nodes.indices) if node != 2]
+        assert sorted(np.concatenate(honest)) == [*range(90)]
     graph, counts = made(record_of(tmp_path)).nodes
     assert [node for node, colour in enumerate(graph.frames.colours[-1]) if colour == " "] == [1]
     assert (graph.title, counts.title) == ("Graph: ring, n = 4: test accuracy", "Class counts")

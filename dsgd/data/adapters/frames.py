@@ -39,7 +39,7 @@ def opened(dataset: str | Path, **options: Any) -> Any:
 def image_doubts(dataset: str | Path, splits: Any) -> list[str]:
     """Return a doubt if `datasets` has skipped images, as it does where the names of only some files name a split."""
     folder = Path(dataset).expanduser()
-    if not (folder.is_dir() and isinstance(splits, Mapping)):
+    if not folder.is_dir() or any((folder / mark).is_file() for mark in SAVED):
         return []
     is_listed = any(folder.rglob("metadata.*"))  # such a file says which images count
     if next(iter(splits.values())).info.builder_name != "imagefolder" or is_listed:

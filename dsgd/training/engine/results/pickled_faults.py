@@ -2,8 +2,10 @@
 
 from dsgd.data import IndexLists
 from dsgd.data.derived.source_rows import is_renumbered
+from dsgd.data.overlap import WITHOUT_OVERLAP
 from dsgd.training.node_names import client_order, clients_of, data_orders
 from dsgd.training.run import Run
+from dsgd.training.task import divides_data
 from dsgd.training.validation.module_check import undone_activation
 from topologies.node_names import names_of
 
@@ -14,6 +16,11 @@ def fault_of_pickle(run: Run) -> str:
         return "its nodes had other examples than dsgd gives them now"
     if "_has_sampling_rule" in vars(run).get("_lacking_marks", ()) and undone_activation(run):  # dsgd 0.4 or earlier
         return "the loss took the model's probabilities for logits"
+    if "_sorts_numbers" in vars(run).get("_lacking_marks", ()):  # dsgd 0.7 or earlier
+        if run.forgers and divides_data(run.task, run.n):
+            return "attackers took data from the honest nodes"
+        if WITHOUT_OVERLAP in run.task.data.load().description.notes:
+            return "held-out rows overlapped the training rows"
     return ""
 
 

@@ -34,6 +34,7 @@ class Description:
         notes: Short phrases on what the reader did, such as "177 cells filled" or "2 rows dropped".
         rows: The user's index of each training example, in a pickle whose columns lack them.
         encoding: The steps that have made the arrays of the raw rows.
+        label_names: The names that a Hugging Face `ClassLabel` gives to numbered labels.
         reach: The number of following rows that a row overlaps, if only the reader can tell.
         doubts: The reasons why these may not be the data that the user meant, each with the setting that decides.
             No training starts on such data. They still load, so that a stored run shows what it has trained.
@@ -44,5 +45,6 @@ class Description:
     notes: tuple[str, ...] = ()
     rows: tuple[int, ...] = field(default=(), repr=False, metadata={"dsgd_digest": False})
     encoding: Encoding = field(default=NO_ENCODING, repr=False, compare=False, metadata={"dsgd_digest": False})
+    label_names: tuple[str, ...] = field(default=(), repr=False, compare=False, metadata={"dsgd_digest": False})
     reach: int | None = field(default=None, repr=False, compare=False, metadata={"dsgd_digest": False})
     doubts: tuple[str, ...] = field(default=(), repr=False, compare=False, metadata={"dsgd_digest": False})

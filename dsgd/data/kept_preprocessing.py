@@ -71,6 +71,8 @@ def _kept_once(reading: _Reading, saved: Preprocessing) -> DataSet:
 def with_preprocessing(data: DataSet, source: DataSource, saved: Preprocessing) -> DataSet:
     """Return the data of a source with the saved preprocessing. Their hash changes only if their examples do."""
     own = preprocessing_of(data, saved.dtype)
+    if doubt := _doubt_of_label_names(own.label_names, saved.label_names):
+        return _noted(data).with_doubts(doubt)
     if own.encoding == NO_ENCODING and not data.description.classes:  # the user has encoded them
         return data
     try:
@@ -86,6 +88,14 @@ def with_preprocessing(data: DataSet, source: DataSource, saved: Preprocessing) 
         for array in (split.x, split.y) if split.in_memory else (split.y,):
             digest.update(np.ascontiguousarray(array).data)
     return _noted(replace(kept, sha256=digest.hexdigest()))
+
+
+def _doubt_of_label_names(names: Sequence[str], saved: Sequence[str]) -> str:
+    """Return a doubt if two `ClassLabel` differ. As between splits, the user may have aligned the numbers already."""
+    if not saved or [*names] == [*saved][: len(names)]:
+        return ""
+    remedy = "renumber the labels by align_labels_with_mapping, or give them that ClassLabel by cast_column"
+    return f"task: got the ClassLabel {_quoted(names)}; expected {_quoted(saved)}, as the saved run: {remedy}; {REFIT}"
 
 
 def _with_inputs(data: DataSet, source: DataSource, own: Encoding, saved: Preprocessing) -> DataSet:

@@ -38,6 +38,7 @@ class Preprocessing:
         classes: The label that each output of the model stands for, such as a text file's characters; empty for a
             regression.
         encoding: The means, standard deviations, categories and fill values.
+        label_names: The names that a Hugging Face `ClassLabel` gives to the classes; else empty.
 
     >>> import dsgd
     >>> with open("fruit.csv", "w") as file:
@@ -56,6 +57,7 @@ class Preprocessing:
     targets: str
     classes: Sequence[str | int]
     encoding: Encoding = field(repr=False)
+    label_names: Sequence[str] = field(default=(), repr=False)
 
     def inputs(self, rows: Any, **options: Any) -> torch.Tensor:
         """Return the model's inputs (N, ...) for raw rows, on the CPU.
@@ -157,12 +159,13 @@ def preprocessing_of(data: DataSet, dtype: str) -> Preprocessing:
             classes = [int(name) for name in classes]
         if encoding.source_classes:
             classes = [classes[k] for k in encoding.source_classes]
-    return Preprocessing(data.train.shape, dtype, targets, classes, NO_ENCODING if is_text else encoding)
+    names = [*data.description.label_names]
+    return Preprocessing(data.train.shape, dtype, targets, classes, NO_ENCODING if is_text else encoding, names)
 
 
 def preprocessing_in(record: Mapping[str, Any]) -> Preprocessing:
     """Invert `dataclasses.asdict`, and ignore other keys. Raise KeyError or TypeError for a damaged record."""
-    values = {f.name: record[f.name] for f in fields(Preprocessing)}
+    values = {f.name: record[f.name] for f in fields(Preprocessing) if f.name in record}
     values["encoding"] = Encoding.from_json(values["encoding"])
     return Preprocessing(**values)
 

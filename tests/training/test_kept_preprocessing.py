@@ -217,6 +217,26 @@ def test_a_frame_keeps_its_columns_and_classes():
     assert dsgd.load("second", data=data).measure("accuracy") == result.measure("accuracy")
 
 
+class ClassLabel:
+    def __init__(self, names):
+        self.names = names
+
+
+class Encoded(list):
+    """Stands for a Hugging Face data set."""
+
+    def __init__(self, *names):
+        self.features = {"label": ClassLabel([*names])}
+        super().__init__({"x": [row / 12], "label": row % len(names)} for row in range(12))
+
+
+def test_a_class_label_that_numbers_the_saved_classes_anew_is_refused():
+    dsgd.train(task=(Encoded("cat", "dog", "eel"),) * 2, out="first", **SMALL)
+    with pytest.raises(dsgd.UserError, match=r"ClassLabel 'dog', 'eel'.*'cat', 'dog', 'eel'.*cast_column"):
+        dsgd.train(warm((Encoded("dog", "eel"),) * 2))
+    assert dsgd.train(warm((Encoded("cat", "dog", "eel"),) * 2)).preprocessing.label_names == ["cat", "dog", "eel"]
+
+
 class Folders(torch.utils.data.Dataset):
     """Numbers its classes as ImageFolder does."""
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -79,4 +80,5 @@ def with_compared_names(data: DataSet, declared: Mapping[str, Sequence[str]], tr
                 f"{numbers[moved[0]]}, since all splits and clients must number their classes alike: renumber them by "
                 "align_labels_with_mapping, or, if the numbers agree already, give all one ClassLabel by cast_column"
             )
-    return data
+    longest = max([*declared.values()][:trained], key=len, default=())
+    return replace(data, description=replace(data.description, label_names=tuple(longest)))

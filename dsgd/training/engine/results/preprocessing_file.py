@@ -18,7 +18,7 @@ from dsgd.training.run import Run
 
 def write_preprocessing(folder: Path, run: Run, data: DataSet) -> None:
     """Write the file, if the data have an encoding or class names."""
-    if data.description.encoding != NO_ENCODING or data.description.classes:
+    if data.description.encoding != NO_ENCODING or data.description.classes or data.description.label_names:
         record = {"data_sha256": data.sha256, **asdict(preprocessing_of(data, run.dtype))}
         write_atomically(folder / PREPROCESSING, json.dumps(record) + "\n")
 

@@ -18,6 +18,7 @@ from dsgd.data.conversion.assembly import Remedies, assembled
 from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
 from dsgd.data.conversion.items import LABELS, Several, row_of
 from dsgd.data.conversion.labels import UNLABELLED, check_kind, kind_of, unlabelled
+from dsgd.data.conversion.loaders import is_stream
 from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
 from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, read_examples
@@ -90,7 +91,7 @@ def unfit_validation(name: str, error: InputError, remedy: str) -> str:
 def doubts_of_transform(splits: Any, train: str, x: str | Sequence[str], y: str, settings: TextSettings) -> list[str]:
     """Return the doubts about one draw of a training split whose `set_transform` is random."""
     table: Any = splits.get(train) if isinstance(splits, Mapping) else splits
-    if not is_of_hugging_face(table) or table.format["type"] != "custom":
+    if not is_of_hugging_face(table) or is_stream(table) or table.format["type"] != "custom":
         return []
     return doubts_of_reading_once({train: table if _are_texts(table, x, settings) else _as_pairs(table, x, y, {})}, {})
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from dsgd.ensemble.kernels import arithmetic
 from dsgd.ensemble.kernels.criteria import QUADRATIC, Criterion, binary_cross_entropy
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Layout, Params
@@ -141,7 +142,8 @@ class ConvexProblem:
         size = float((inputs @ row[0, places].double().T).square().mean().sqrt())
         if size > 0:
             row *= scale / size
-        found = Batch(network.judging, x, self.y[:COMPARED], shared=True).logits(Params(row, network.layout))
+        with arithmetic.unrounded_products():  # TF32 rounds by more than `_agree` allows
+            found = Batch(network.judging, x, self.y[:COMPARED], shared=True).logits(Params(row, network.layout))
         return found[0].double(), inputs @ row[0, places].double().T
 
 

@@ -27,11 +27,16 @@ def why_steps_differ(run: Run, shorter: Run, step: int) -> str:
     if start.lr_max != shorter_start.lr_max or (start.lr_last != shorter_start.lr_last and _may_read_last_rate(run)):
         return f"{schedule} by its largest or last rate, which components may read"
     evaluations_decide = run.keep_best or run.early_stopping
-    if evaluations_decide and any(interval_ends(run, None, t) != interval_ends(shorter, None, t) for t in past):
+    if evaluations_decide and not evaluated_alike(run, shorter, past):
         return f"{OTHER_EVALUATIONS}, and keep_best and early_stopping follow them"
     if uses_baseline(run):
         return "the bands of spectral_sam depend on the length of the run"
     return modifiers.fixes_length(run)
+
+
+def evaluated_alike(run: Run, other: Run, steps: range) -> bool:
+    """Return True if the intervals between the evaluations of two runs end at the same of these steps."""
+    return all(interval_ends(run, None, step) == interval_ends(other, None, step) for step in steps)
 
 
 def _may_read_last_rate(run: Run) -> bool:

@@ -1,7 +1,7 @@
 """Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
 
 LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
-OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation")
+OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation", "whole_rounds")
 OF_SINGLE_RUNS = ("compile", "plain", "network", "fusion")
 OF_MESSAGES = ("links", "attack", "aggregation")
 CHOICES = {

@@ -198,7 +198,7 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
             # A folder may lack settings at their first defaults, those without effect, and another command's plug-ins.
             needed = {name for name, value in config.items() if value != FIRST_SETTINGS.get(name)}
             is_config = True
-            if needed - {"plugins", "network", "fair_twins", *read_config(path)}:
+            if needed - {"plugins", "network", "fair_twins", "whole_rounds", *read_config(path)}:
                 raise ValueError(f"{path / CONFIG}: got an incomplete configuration; expected that of the run")
             is_config = False
         check_log(path, summary, rows := read_history(path))
@@ -423,9 +423,9 @@ def _settings(config: Mapping[str, Any], ignored: Collection[str]) -> dict[str, 
 def _completed(config: Mapping[str, Any], ignored: Collection[str] = ()) -> dict[str, Any]:
     # The registry loads networkx and scipy, which `import dsgd.study` must not.
     from dsgd.recording.job import BESIDE_RUN
-    from dsgd.training.provenance.stored_configs import completed_setting, with_effective_twins
+    from dsgd.training.provenance.stored_configs import completed_setting, with_effective_values
 
-    settings = with_effective_twins({**FIRST_SETTINGS, **config})
+    settings = with_effective_values({**FIRST_SETTINGS, **config})
     names = [name for name in settings if name not in ignored and name not in BESIDE_RUN]
     return {name: completed_setting(name, settings[name]) for name in names}
 

@@ -35,7 +35,7 @@ NO_MODIFIERS = {
     "read by no training pass": "running_statistics",
     "the length": "steps epochs tokens seconds early_stopping",
     "the arithmetic": "dtype micro_batch_size precision compile plain fusion deterministic",
-    "the rounds": "rounds local_epochs",
+    "the rounds": "rounds local_epochs whole_rounds",
     "the twins": "twins fair_twins borrow_preconditioner",
     "the measurements": "metrics evaluation measure_every snapshot_every own_tests keep_best all_reduce network",
 }

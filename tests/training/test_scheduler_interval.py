@@ -16,7 +16,7 @@ from dsgd.data import Digits
 from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.storage import read_events
-from dsgd.training import per_epoch
+from dsgd.training import Warmup, per_epoch, per_step
 from dsgd.training.engine.simulation import Simulation
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.validation.fit import check
@@ -80,29 +80,46 @@ def test_a_configuration_holds_the_interval_in_steps():
     assert load_config(small(rates, lr=None).describe()).learning_rate == rates
 
 
-@pytest.mark.parametrize("interval", ["epochs", 3, [0], None])
+@pytest.mark.parametrize("interval", ["epochs", 3, [0]])
 def test_another_interval_is_refused(interval):
     with pytest.raises(UserError, match="interval"):
         small(NAMED | {"interval": interval})
 
 
-@pytest.mark.filterwarnings("error")
-def test_rates_that_vanish_early_get_a_warning():
-    for rate in (NAMED, DECAY):
-        with pytest.warns(UserWarning, match="learning_rate: .*last quarter of 60 steps.*interval=epoch"):
-            check(small(rate, epochs=20))
-    for rate in (BY_EPOCH, per_epoch(DECAY), partial(lr_scheduler.CosineAnnealingLR, T_max=60)):
-        check(small(rate, epochs=20))
-    check(small(partial(lr_scheduler.LambdaLR, lr_lambda=lambda step: 1 / (1 + step)), epochs=5000))
+@pytest.mark.parametrize(
+    ("rate", "length", "remedy"),
+    [
+        (NAMED, {"epochs": 2}, "learning_rate.interval=epoch"),
+        (NAMED | {"warmup": 2}, {"epochs": None, "rounds": 3, "local_steps": 2}, "learning_rate.interval=round"),
+        (DECAY, {"epochs": 2}, "per_epoch or dsgd.training.per_step"),
+        (Warmup(DECAY, 2), {"epochs": None, "rounds": 3, "local_steps": 2}, "per_round"),
+    ],
+)
+def test_a_run_by_epochs_or_rounds_needs_the_interval(rate, length, remedy):
+    with pytest.raises(UserError, match=f"^learning_rate.interval: .*{remedy}"):
+        check(small(rate, **length))
+    by_steps = small(rate, epochs=None, steps=6)
+    check(by_steps)
+    with pytest.raises(UserError, match=remedy):
+        check(by_steps.with_settings(**length))
 
 
-@pytest.mark.filterwarnings("ignore:The epoch parameter")
-@pytest.mark.filterwarnings("error:learning_rate")
-def test_the_lengths_inside_a_composite_scheduler_count():
-    check(small(partial(warm_cosine, length=13)))
-    for rate in (warm_cosine, lambda sgd: lr_scheduler.ChainedScheduler([lr_scheduler.CosineAnnealingLR(sgd, 3)])):
-        with pytest.warns(UserWarning, match="a length of 3, which counts steps"):
-            check(small(rate))
+@pytest.mark.parametrize("rate", [NAMED | {"interval": "step"}, per_step(DECAY)])
+def test_a_scheduler_may_step_per_step(rate):
+    run = small(rate, epochs=2)
+    for changed in (run, run.with_settings(lr=0.2, seed=1), replace(run, seed=1)):
+        check(changed)
+        assert [changed.when(step).lr for step in range(6)] == pytest.approx([0.2 * 0.8**step for step in range(6)])
+
+
+def test_per_step_changes_no_run():
+    assert key(small(per_step(DECAY))) == key(small(DECAY))
+
+
+def test_epochs_of_one_step_need_no_interval():
+    run = small(DECAY, batch_size="full")
+    check(run)
+    assert run.when(2).lr == pytest.approx(0.2 * 0.8**2)
 
 
 @pytest.mark.slow

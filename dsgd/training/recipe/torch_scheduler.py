@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import math
-import warnings
 from bdb import BdbQuit
 from bisect import bisect_right
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import count, takewhile
-from numbers import Real
 from typing import Any, TypeGuard
 
 from dsgd.errors import InputError, KnobError, bad_value
@@ -19,8 +17,6 @@ from dsgd.training.recipe.torch_optim import Options, subclass
 
 MOMENTUM = 0.5  # of the optimizer that stands in, to see if a scheduler changes it
 MOST_STEPS = 10**7  # all rates are computed before the run
-LENGTHS = ("T_max", "T_0", "step_size", "total_iters", "total_steps", "milestones", "_milestones")  # in torch's states
-VANISHED = 1e-4  # of the largest learning rate
 
 
 @dataclass(frozen=True)
@@ -30,17 +26,18 @@ class TorchScheduler:
     - `lr`: the learning rate that it starts from
     - `kind`: the name of its class, such as StepLR
     - `options`: its arguments by name
-    - `interval`: the scheduler steps after each `step`, `epoch` or communication `round`, or after the steps in a list
+    - `interval`: the scheduler steps after each `step`, `epoch` or communication `round`, or after the steps in a list.
+      None means `step`, but a run by epochs or rounds needs a value
     """
 
     lr: float = 0.1
     kind: str = "ConstantLR"
     options: Options = field(default_factory=dict, hash=False)
-    interval: str | tuple[int, ...] = field(default="step", hash=False)
+    interval: str | tuple[int, ...] | None = field(default=None, hash=False)
 
     def __post_init__(self) -> None:
         listed = isinstance(self.interval, tuple | list) and all(type(one) is int and one > 0 for one in self.interval)
-        if not listed and self.interval not in ("step", "epoch", "round"):
+        if not listed and self.interval not in (None, "step", "epoch", "round"):
             raise bad_value("interval", self.interval, "step, epoch, round, or a list of steps from 1 on")
 
     @property
@@ -73,10 +70,18 @@ class OwnScheduler:
     sha256: str
     create: Callable[[Any], Any] = field(repr=False, compare=False)
     rates: dict[int, list[float]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    says_per_step: bool = field(default=False, repr=False, compare=False, kw_only=True)
 
     @property
-    def interval(self) -> str | tuple[int, ...]:
-        return self.create.interval if isinstance(self.create, _PerEpoch) else "step"
+    def as_given(self) -> Callable[[Any], Any]:
+        """Return the value of the setting `learning_rate`."""
+        return per_step(self.create) if self.says_per_step else self.create
+
+    @property
+    def interval(self) -> str | tuple[int, ...] | None:
+        if isinstance(self.create, _PerEpoch):
+            return self.create.interval
+        return "step" if self.says_per_step else None
 
     @property
     def in_epochs(self) -> bool:
@@ -96,8 +101,30 @@ class OwnScheduler:
         return self.rates[steps][min(step, steps - 1)]
 
 
+def per_step(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Make a run by epochs or rounds step a PyTorch scheduler after each step, as any other run does by default.
+
+    Args:
+        create: A function that takes a torch optimizer and returns the scheduler.
+
+    Returns:
+        A value for the setting `learning_rate`.
+
+    >>> import dsgd
+    >>> from torch.optim.lr_scheduler import ExponentialLR
+    >>> schedule = dsgd.training.per_step(lambda optimizer: ExponentialLR(optimizer, gamma=0.999))
+    >>> run = dsgd.Run(learning_rate=schedule, lr=0.1, epochs=3)
+    """
+    return _with_interval(create, "step")
+
+
+def without_per_step(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return the function that `per_step` has wrapped, or any other function as it is."""
+    return create.create if isinstance(create, _PerEpoch) and create.interval == "step" else create
+
+
 def per_epoch(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Make a run step a PyTorch scheduler after each epoch, instead of after each step.
+    """Make a run step a PyTorch scheduler after each epoch.
 
     Args:
         create: A function that takes a torch optimizer and returns the scheduler.
@@ -114,7 +141,7 @@ def per_epoch(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 def per_round(create: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Make a run step a PyTorch scheduler after each communication round, instead of after each step.
+    """Make a run step a PyTorch scheduler after each communication round.
 
     Args:
         create: A function that takes a torch optimizer and returns the scheduler.
@@ -159,29 +186,9 @@ def _epoch_ends(steps_for: Callable[[float], int], steps: int) -> tuple[int, ...
     return tuple(takewhile(lambda step: step < min(steps, MOST_STEPS), map(steps_for, count(1))))
 
 
-def warn_of_epochs(schedule: object, epochs: float | None, steps: int, unit: str = "epoch") -> None:
-    """Warn if a torch scheduler seems meant to step per epoch: its lengths fit the epochs, or its rates vanish.
-
-    With the `unit` "round", `epochs` is the number of rounds.
-    """
-    if not isinstance(schedule, TorchScheduler | OwnScheduler) or schedule.interval != "step":
-        return
-    if epochs and steps < 2 * epochs:
-        return
-    how = f"set learning_rate.interval={unit}, or wrap the scheduler's function in dsgd.training.per_{unit}"
-    outer = vars(schedule.create(_stand_in(schedule.lr)))
-    states = [outer, *map(vars, outer.get("_schedulers", ()))]  # the parts of SequentialLR and ChainedScheduler
-    given = [state[name] for state in states for name in LENGTHS if name in state]
-    lengths = [length for one in given for length in (one if isinstance(one, Iterable) else [one])]
-    rates = [schedule.at(step, steps) for step in range(0, steps, max(1, steps // 1000))]
-    if epochs and lengths and all(isinstance(length, Real) and length <= epochs for length in lengths):
-        got = f"{schedule.kind} with a length of {max(lengths):g}, which counts steps, not {unit}s"
-        remedy = f"this run has {steps:,} steps for {unit}s={epochs}: give lengths in steps, or {how}"
-        warnings.warn(f"learning_rate: got {got}; {remedy}", stacklevel=2)
-    elif (late := max(rates[3 * len(rates) // 4 :])) < min(VANISHED, 1 / steps) * max(rates):  # lr / t stays above
-        got = f"{schedule.kind}, which steps after every training step and falls from {max(rates):g} to {late:.2g}"
-        when = f"before the last quarter of {steps:,} steps"
-        warnings.warn(f"learning_rate: got {got} {when}; to step it per {unit}, {how}", stacklevel=2)
+def lacks_interval(schedule: object) -> TypeGuard[TorchScheduler | OwnScheduler]:
+    """True for a torch scheduler whose user has not said when it steps. In a run by steps, it does so per step."""
+    return isinstance(schedule, TorchScheduler | OwnScheduler) and schedule.interval is None
 
 
 def _stand_in(lr: float) -> Any:
@@ -196,7 +203,8 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         raise bad_value("lr", schedule.lr, "a number greater than 0")
     if steps > MOST_STEPS:
         raise InputError(f"got a torch scheduler for {steps} steps; expected at most {MOST_STEPS}")
-    if (interval := schedule.interval) in ("epoch", "round"):
+    interval = "step" if schedule.interval is None else schedule.interval
+    if interval in ("epoch", "round"):
         raise InputError(f"learning_rate: got {interval}s, whose steps only a run knows; expected steps, or run.rates")
     ends = range(1, steps) if isinstance(interval, str) else sorted(step for step in interval if step < steps)
     optimizer = _stand_in(schedule.lr)

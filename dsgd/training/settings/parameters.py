@@ -55,8 +55,10 @@ def mapping_of(part: Any) -> dict[str, Any]:
         return {"name": part.factory} | part.arguments
     if isinstance(part, OwnModel):
         return {"name": part.factory or part.module}
-    if isinstance(part, OwnOptimizer | OwnScheduler):
+    if isinstance(part, OwnOptimizer):
         return {"name": part.create}
+    if isinstance(part, OwnScheduler):
+        return {"name": part.as_given}
     return {} if part is None else as_mapping(part)
 
 

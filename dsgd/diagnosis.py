@@ -111,13 +111,15 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
         if column == LOSSES[1] and _curve(rows, LOSSES[0]).get(step, last) < (1 - EXCESS) * first:
             remedy = "the training loss is low, so try early_stopping against overfitting"
         found.insert(0, Symptom(ROSE, evidence, remedy))
-    elif step >= PATIENCE and first - last < UNCHANGED * abs(first) and not _only_gossips(rows):
+    elif step >= PATIENCE and first - last < UNCHANGED * abs(first) and _should_improve(rows, config):
         found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
     return found
 
 
-def _only_gossips(rows: Rows) -> bool:
-    return {*_curve(rows, "lr").values()} == {0}
+def _should_improve(rows: Rows, config: Mapping[str, Any]) -> bool:
+    """Return False for a run that only gossips, and after a warm start, whose model may have converged."""
+    only_gossips = {*_curve(rows, "lr").values()} == {0}
+    return not only_gossips and _part_name(config.get("pretraining")) in (None, "scratch")
 
 
 def _can_oscillate(config: Mapping[str, Any]) -> bool:

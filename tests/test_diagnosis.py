@@ -12,7 +12,17 @@ from benchmarks.diagnosis import Reversals
 from dsgd.algorithms import ALGORITHMS
 from dsgd.algorithms.traits import is_built_in
 from dsgd.cli.results.sweep_tables import csv_of_runs
-from dsgd.diagnosis import CAN_OSCILLATE, OSCILLATES, ROSE, STALLED, UNJUDGED, diagnose, is_judged, with_unjudged
+from dsgd.diagnosis import (
+    CAN_OSCILLATE,
+    OSCILLATES,
+    ROSE,
+    STALLED,
+    UNJUDGED,
+    diagnose,
+    diagnose_folder,
+    is_judged,
+    with_unjudged,
+)
 from dsgd.reports.run import cards
 from dsgd.storage.run_record import read_record
 from dsgd.training.modifiers.aggregation import check_aggregation
@@ -36,6 +46,9 @@ def log(last, first=2.0):
         (log({LOSS: 3.0}), {"local_parameters": ["head.*"]}, []),
         (log({LOSS: 2.01, "step": 99}), {}, []),
         (log({LOSS: 2.01}), {}, [STALLED]),
+        (log({LOSS: 2.01}), {"pretraining": {"name": "scratch"}}, [STALLED]),
+        (log({LOSS: 2.01}), {"pretraining": {"name": "saved"}}, []),
+        (log({LOSS: 3.0}), {"pretraining": "saved"}, [ROSE]),
         (log({LOSS: -2.01, "step": 99}, first=-2.0), {}, []),
         (log({LOSS: -1.0}, first=-2.0), {}, [ROSE]),
         (log({LOSS: None}), {}, []),
@@ -236,3 +249,13 @@ def test_an_attacked_report_shows_the_averaged_model_and_the_mean_accuracy(tmp_p
         "over the honest replicas": last["test_accuracy_replicas_mean"],
     }
     assert shown == pytest.approx(expected, abs=1e-3)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error:loss stalled")
+def test_a_warm_start_need_not_improve(tmp_path):
+    settings = {"model": "linear", "n": 2, "steps": 100, "lr": 1e-6, "metrics": ["accuracy"]}
+    with pytest.warns(UserWarning, match=STALLED):
+        dsgd.train(**settings, out=tmp_path / "cold")
+    warm = dsgd.train(**settings, pretraining={"name": "saved", "path": str(tmp_path / "cold")}, out=tmp_path / "warm")
+    assert warm.warnings == diagnose_folder(warm.history, warm.folder) == []

@@ -87,7 +87,7 @@ def test_replaced_runs_answer_only_what_the_others_cannot(said):
     assert found.select(seed=0).final(LOSS, steps=4).mean == 2
     assert len(found.tabulate(rows="steps").rows) == len(found.groups("steps")) == 2
     assert len(dsgd.load_runs(OUT, replaced=True)) == 6
-    assert "4 replaced" in said("table", OUT)
+    assert "left out" not in said("table", OUT) + said("show", OUT)
     assert "left out" not in said("table", OUT, "--replaced")
     assert said("runs", OUT).count("replaced") == 4
 

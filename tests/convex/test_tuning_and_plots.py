@@ -158,7 +158,6 @@ def test_small_errors_print_with_their_digits(tmp_path):
     assert [str(results.final(DISTANCE, lr=lr)) for lr in (0.1, 0.5)] == [f"{0.81**10:.3f}", f"{0.25**10:.3g}"]
 
 
-def test_a_tuning_tells_of_few_points_and_explains_a_failure(tmp_path, capsys):
+def test_a_tuning_explains_a_failure(tmp_path):
     tuned = dsgd.tune(dsgd.Run(task=RUN.task, n=3, steps=40), **RATES, out=tmp_path)
-    assert "the curves will have only 2 points" in capsys.readouterr().err
     assert "In a failed trial, a run diverged" in repr(tuned)

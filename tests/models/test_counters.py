@@ -158,9 +158,9 @@ class LogsALayer(Counts):
 
 
 @pytest.mark.parametrize("layer", [Logs, without_source("x")])
+@pytest.mark.filterwarnings("error:model")
 def test_a_counter_allows_checkpoints(layer, tmp_path):
-    with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
-        result = dsgd.train(run_of(lambda: around(layer()), steps=3), out=tmp_path, checkpoint_every=2)
+    result = dsgd.train(run_of(lambda: around(layer()), steps=3), out=tmp_path, checkpoint_every=2)
     assert result.model()[1].calls == 3
 
 
@@ -169,18 +169,11 @@ def test_a_counter_resumes_to_the_same_bits_and_its_folder_gives_the_model(tmp_p
     whole = dsgd.train(run)
     assert whole.model()[1].calls == run.steps
     dsgd.train(replace(run, steps=2), out=tmp_path, checkpoint_every=2)
-    with pytest.warns(UserWarning, match="for a counter or log, and does not save it"):
-        resumed = dsgd.train(replace(run), out=tmp_path, checkpoint_every=2, resume=True)
+    resumed = dsgd.train(replace(run), out=tmp_path, checkpoint_every=2, resume=True)
     torch.testing.assert_close(resumed.params, whole.params, rtol=0, atol=0)
     loaded = dsgd.load(tmp_path, replace(run))
     assert outputs_of(loaded.model()).equal(outputs_of(whole.model()))
     assert outputs_of(loaded.best.model()).equal(outputs_of(whole.best.model()))
-
-
-def test_a_growing_list_gives_one_warning_under_its_own_name(tmp_path):
-    with pytest.warns(UserWarning, match=r"1\.means\b(?!\.)") as caught:
-        dsgd.train(run_of(around(Appends())), out=tmp_path, checkpoint_every=2)
-    assert len({str(warning.message) for warning in caught}) == 1
 
 
 def test_a_counter_trains_on_several_workers():

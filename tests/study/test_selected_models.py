@@ -131,8 +131,6 @@ def test_tuning_scores_the_best_step_on_request():
     curves = {0.1: [2.0, 1.2, 1.0], 0.2: [2.0, 0.5, 1.1]}
     found = Results({Key(lr=lr): [{"step": t, LOSS: y} for t, y in enumerate(ys)] for lr, ys in curves.items()})
     assert [criterion_of(found, None, name).choice(found, 0).best for name in (BY, f"best.{BY}")] == [0.1, 0.2]
-    with pytest.warns(UserWarning, match="tuning ignores keep_best"):
-        dsgd.tune(lambda lr: overfitting(lr=lr, steps=5), lr=[0.02, 0.04], validation=30, widen=0)
 
 
 def test_a_stopped_run_prints_the_epsilon_of_its_full_length(dsgd_command):

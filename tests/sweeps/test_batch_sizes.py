@@ -5,14 +5,11 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.study.analysis import panels
 from dsgd.study.analysis.loading import Reading
 from dsgd.study.run_store import read_store
-from dsgd.training.validation.few_points import FEW_POINTS, few_points_lines
 
 SMALL = ["task=digits", "model=linear", "n=4"]
 SCALED = [*SMALL, "lr=0.05", "lr_scaling=linear", "lr_scaling.base_batch_size=8", "learning_rate.warmup=2"]
-NOTE = "note: the curves will have only 3 points; measure_every=1 gives 7"
 
 
 @pytest.fixture(autouse=True)
@@ -67,42 +64,7 @@ def test_two_commands_warn_only_if_the_second_may_have_meant_to_add_seeds(dsgd_c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("more", [[], ["--dry-run"], ["seed=0,1"], ["seed=0,1", "--dry-run"]], ids=str)
-def test_a_command_says_once_that_its_curves_will_have_few_points(dsgd_command, more):
+@pytest.mark.parametrize("more", [[], ["--dry-run"], ["seed=0,1"]], ids=str)
+def test_a_short_run_gets_no_note_on_its_curves(dsgd_command, more):
     status, _, err = dsgd_command("run", *SMALL, "batch_size=128", "epochs=2", "--out", "out", *more)
-    assert (status, err.count(NOTE)) == (0, 1)
-
-
-@pytest.mark.slow
-def test_python_says_so_before_the_first_step(capsys):
-    class Listener:
-        said = None
-
-        def measured(self, *_):
-            self.said = self.said or capsys.readouterr().err or "nothing"
-
-    settings = {"model": "linear", "n": 4, "batch_size": 128, "epochs": 2}
-    dsgd.train(**settings, observers=[listener := Listener()])
-    assert NOTE in listener.said
-    dsgd.sweep(settings | {"seed": [0, 1]}, "out")
-    assert capsys.readouterr().err.count(NOTE) == 1
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("length", [{"steps": 4}, {"steps": 150}, {"epochs": 0.5}, {"epochs": 2.01}], ids=str)
-def test_the_note_counts_the_points_that_training_gives(length):
-    settings = {"model": "linear", "n": 4, "metrics": ["consensus"], **length}
-    (note,) = few_points_lines([dsgd.Run(**settings)])
-    every = int(note.partition("measure_every=")[2].split()[0])
-    few, enough = (len(dsgd.train(**settings, measure_every=one).history) for one in (None, every))
-    assert note.endswith(f"only {few} points; measure_every={every} gives {enough}")
-    assert few < FEW_POINTS == panels.FEW_POINTS <= enough
-
-
-@pytest.mark.parametrize(
-    "settings",
-    [{"steps": 151}, {"steps": 3}, {"epochs": 4}, {"steps": 99, "measure_every": 50}, {"steps": 99, "metrics": ()}],
-    ids=str,
-)
-def test_no_note_for_enough_points_or_a_chosen_interval_or_nothing_to_gain(settings):
-    assert few_points_lines([dsgd.Run(**settings)]) == []
+    assert (status, "measure_every" in err) == (0, False)

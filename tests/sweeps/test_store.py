@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import warnings
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -47,10 +48,10 @@ def test_a_mended_model_replaces_its_runs_unless_the_keys_tell_them_apart():
         found = dsgd.sweep(seeded(model=model(width), steps=1), "out")
         dsgd.sweep(dsgd.grid(lambda width: dsgd.Run(**TINY | {"model": model(width)}, steps=1), width=[width]), "both")
     assert states("both") == ["finished"] * 2
-    with pytest.warns(UserWarning, match="left out 2 of 4 runs: 2 replaced"):
+    with warnings.catch_warnings(action="error"):
         assert dsgd.load_runs("out").final(LOSS).mean == found.final(LOSS).mean
     shutil.rmtree("out/run_index")
-    with pytest.warns(UserWarning, match="left out"), pytest.warns(UserWarning, match="no record of which replaces"):
+    with pytest.warns(UserWarning, match="no record of which replaces"):
         assert dsgd.load_runs("out").final(LOSS).mean == found.final(LOSS).mean
 
 

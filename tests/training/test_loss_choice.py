@@ -238,3 +238,15 @@ def test_a_sweep_on_the_wrong_loss_takes_another_seed_only_with_all_others(tmp_p
     column = "test_loss_mean_model"
     wanted = [dsgd.train(replace(run, seed=seed)).history[-1][column] for seed in range(3)]
     assert [history[-1][column] for history in stored.values()] == pytest.approx(wanted)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error")
+def test_no_mean_mixes_the_losses_if_the_newer_folder_lacks_its_activation(tmp_path, monkeypatch):
+    run = run_of(partial(Ends, 3, CASES["softmax"][2]), LABELS["classes"], fusion="never")
+    old, new = tmp_path / "old", tmp_path / "new"
+    train_as_before(monkeypatch, lambda: dsgd.train(replace(run), out=old), old)
+    dsgd.train(replace(run, seed=1), out=new)
+    monkeypatch.setattr("dsgd.recording.stored.migrations._last_activation", lambda _: None)  # as dsgd 0.5 wrote it
+    settings = [dict(key.settings) for key in dsgd.load_runs(old, new)]
+    assert settings == [{"seed": 0, "outputs": "logits"}, {"seed": 1, "outputs": None}]

@@ -22,7 +22,7 @@ from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.validation.fit import check, check_mixing
 from topologies import WEIGHTS, Explicit, Permuted, Topology, facts, stationary_consensus
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*only row-stochastic")
+pytestmark = pytest.mark.filterwarnings("error:.*only row-stochastic")
 
 PATH = np.array([[1, 1, 0], [1, 1, 1], [0, 1, 1]])
 SIZES = [3, 8, 5]
@@ -92,10 +92,9 @@ def test_size_weights_on_the_complete_graph_are_gradient_descent_on_the_pooled_d
         pytest.param({}, {"name": "processes", "actors": 2}, marks=pytest.mark.thorough),
     ],
 )
-def test_training_equals_a_plain_loop(settings, backend, capfd):
+def test_training_equals_a_plain_loop(settings, backend):
     run = small("path", **settings)
     result = dsgd.train(run, backend=backend)
-    assert "row-stochastic" not in capfd.readouterr().err  # no worker repeats the warning
     w = parameters_to_vector(module().parameters()).expand(3, -1)
     for step in range(STEPS):
         w = torch.stack([stepped(own, *client) for own, client in zip(w, clients(), strict=True)])

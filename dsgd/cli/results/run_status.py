@@ -96,10 +96,8 @@ def listed(root: Path) -> list[Facts]:
             for run in (run for run in store.runs if run.path in by_path):
                 by_path[run.path]["state"] = run.state
             if whole == root:
-                absent = [run for run in store.runs if run.path not in by_path and not run.replaced]
-                say(
-                    *(f"warning: {one_line(text)}" for text in store.warnings + left_out(root, absent, len(store.runs)))
-                )
+                absent = [run for run in store.runs if run.path not in by_path]
+                say(*(f"warning: {one_line(text)}" for text in store.warnings + left_out(root, absent, store.runs)))
     return sorted(found, key=lambda one: -one["age_seconds"])
 
 
@@ -198,7 +196,7 @@ def _of_sweep(folder: Path) -> Facts:
         summary["finished"] = summary["finished"] and last["finished"]
     found: Facts = {"status": "ok" if summary["finished"] else "unfinished", "runs": len(summary["runs"])}
     left = [run for run in store.runs if run.state not in RESULTS]
-    said = store.warnings + left_out(folder, left, len(store.runs))
+    said = store.warnings + left_out(folder, left, store.runs)
     return found | {"metrics": {}, "summary": summary} | ({"warnings": said} if said else {})
 
 

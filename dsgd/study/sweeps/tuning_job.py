@@ -18,7 +18,6 @@ from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
 from dsgd.quantities import DISTANCE
-from dsgd.recording.display.console import say
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
@@ -36,7 +35,6 @@ from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, with
 from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
 from dsgd.training.settings.task_defaults import text_file_of
-from dsgd.training.validation.few_points import few_points_lines
 from dsgd.training.validation.fit import check as check_run
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
@@ -145,8 +143,6 @@ class TuningJob:
 
     def conduct(self, trainer: Trainer) -> Scored:
         """Train each line's values, then those that the rule asks for. Return their choices, criterion and runs."""
-        # This note is about the final runs, but to follow it later would also retrain the trials.
-        say(*few_points_lines(run for run in self.samples() if isinstance(run, Run)))
         kept = replace(trainer.kept, keeping=replace(trainer.kept.keeping, final_state_mb=0))  # no run gets longer
         train = partial(self._train, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
@@ -219,13 +215,6 @@ class TuningJob:
 
         `widen` and `confirm_on` are these options as the user types them.
         """
-        if not (self.maximize or self.minimize):
-            run = self.make(**dict(next(iter(found)).settings))
-            if run.keep_best or run.early_stopping:
-                yield (
-                    f"{self.setting}: tuning ignores keep_best and early_stopping, and scores the model of the last "
-                    "step; to score the best step, minimize best.validation_loss_mean_model"
-                )
         yield from self.search.edge_warnings(choices)
         lines = self.search.by_arm(choices)
         for arm, line in self.search.best_lines(choices).items():

@@ -26,13 +26,15 @@ def check_row_weights(run: RunSpec) -> None:
 
 
 def warn_of_row_weights(run: RunSpec) -> None:
-    """Warn if the weights count nodes unequally, or if shard sizes have no effect."""
+    """Warn if the user's own weights count nodes unequally, or if shard sizes have no effect."""
     if weighs_shards(run.topology) and (unweighted := _ignoring_weights(run)):
         warnings.warn(
             f"topology.weights: shard_size has no effect, since {unweighted} counts nodes equally", stacklevel=1
         )
     elif run.algorithm_traits.uses_graph and has_row_weights(run.topology):
-        warnings.warn(f"topology.weights: {row_weights_note(run.topology)}", stacklevel=1)
+        note = row_weights_note(run.topology)
+        if note:
+            warnings.warn(f"topology.weights: {note}", stacklevel=1)
 
 
 def _ignoring_weights(run: RunSpec) -> str:

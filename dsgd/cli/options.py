@@ -64,6 +64,10 @@ Loss = Annotated[
 Track = Annotated[
     list[str] | None, typer.Option("--track", metavar="NAME", help="Experiment logger: tensorboard, wandb or mlflow.")
 ]
+Workers = Annotated[
+    int,
+    typer.Option(min=0, help="Processes for many runs; 0: up to one per core or GPU, but one with your Python files."),
+]
 
 
 def folder_argument(metavar: str, says: str) -> Any:

@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pytest
 import torch
-from torch import nn
 
 import dsgd
 from dsgd.backends import LocalBackend, local, pool
@@ -25,28 +24,8 @@ from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob
 from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution
-from dsgd.study.sweeps.worker_count import automatic_workers, paying_workers
-from dsgd.training import Sgd
+from dsgd.study.sweeps.worker_count import WORKERS_ADVICE, automatic_workers, is_long_wait, paying_workers
 from dsgd.training.provenance import plugins
-
-
-class Debugged(nn.Linear):
-    def __init__(self):
-        super().__init__(64, 10)
-
-    def forward(self, x):
-        breakpoint()
-        return super().forward(x.flatten(1))
-
-
-@dataclass(frozen=True)
-class DebuggedAlgorithm:
-    def init(self, p):
-        return {}
-
-    def advance(self, state, step):
-        breakpoint()
-        return state
 
 
 @dataclass(frozen=True)
@@ -56,12 +35,6 @@ class Threads:
     def __call__(self, snapshot):
         warnings.warn("from each run", stacklevel=1)
         return {"threads": thread_count()}
-
-
-@dataclass(frozen=True)
-class ReadInEachProcess:
-    def load(self):
-        return dsgd.Task().data.load()
 
 
 @pytest.mark.parametrize(
@@ -80,16 +53,10 @@ def test_a_worker_starts_if_that_shortens_the_job(seconds, cores, workers):
         ({"steps": 10**5}, "100", 4),
         pytest.param({"steps": 10**5}, "1.1", 2, marks=pytest.mark.slow),
         pytest.param({"steps": 10**5}, "0.3", 1, marks=pytest.mark.slow),
-        ({"steps": 10**5, "model": Debugged}, "off", 1),
-        ({"steps": 10**5, "algorithm": DebuggedAlgorithm()}, "off", 1),
-        ({"steps": 10**5, "algorithm": "debugged"}, "off", 1),
-        ({"steps": 10**5, "metrics": [Threads()]}, "off", 1),
-        ({"steps": 10**5, "task": dsgd.Task(ReadInEachProcess())}, "off", 1),
     ],
 )
-def test_length_memory_and_custom_code_decide(settings, memory, workers, monkeypatch, own_parts):
+def test_length_and_memory_decide(settings, memory, workers, monkeypatch):
     monkeypatch.setenv("DSGD_MEMORY", memory)
-    dsgd.register("algorithm", "debugged")(DebuggedAlgorithm)
     stacks = [[dsgd.Run(n=4, seed=seed, **settings)] for seed in range(4)]
     assert automatic_workers(stacks, cores=8, by_runs=0) == workers
 
@@ -107,19 +74,6 @@ def test_an_equivalence_goes_by_the_time_that_it_has_measured(seconds, workers, 
     execution = Execution(backend=LocalBackend("cpu"), workers=2, adapts_workers=True, shows_progress=True)
     with pytest.raises(LookupError, match=f"^{workers}$"):
         execute(job, tmp_path, execution)
-
-
-def test_any_run_that_cannot_be_pickled_keeps_the_job_in_one_process(monkeypatch):
-    @dataclass(frozen=True)
-    class Unpicklable(Sgd):
-        def __reduce__(self):
-            raise TypeError("cannot pickle an open file")
-
-    monkeypatch.setenv("DSGD_MEMORY", "off")
-    stacks = [[dsgd.Run(n=4, steps=10**5, seed=seed)] for seed in range(2)]
-    assert automatic_workers(stacks, cores=2, by_runs=0) == 2
-    unpicklable = dsgd.Run(n=4, steps=10**5, optimizer=Unpicklable())
-    assert automatic_workers([*stacks, [unpicklable]], cores=2, by_runs=0) == 1
 
 
 @pytest.mark.parametrize(
@@ -182,30 +136,98 @@ def loss(outputs, y):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("spawned", [False, pytest.param(True, marks=pytest.mark.thorough)])
-def test_the_command_trains_itself_if_no_process_starts(spawned, dsgd_command, own_parts, monkeypatch):
-    monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
-    monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
-    monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
+def test_files_that_load_only_once_stop_the_workers_that_were_asked_for(spawned, dsgd_command, own_parts, monkeypatch):
     if spawned:  # the tests' usual forks inherit nothing from this process
         monkeypatch.setattr(pool, "get_context", multiprocessing.get_context)
     for file in ("net.py", "other.py"):  # the second is more than a pipe holds when the first fails
         Path(file).write_text(ONLY_IN_DRIVER.format(driver=os.getpid()) + "#" * 200_000)
     files = "--model", "net.py:net", "--loss", "other.py:loss"
-    status, _, err = dsgd_command("run", *files, "task=digits", "n=4", "steps=2", "batch_size=4,8")
-    assert status == 0
-    assert "the processes failed to start" in err
+    status, _, err = dsgd_command("run", *files, "task=digits", "n=4", "steps=2", "batch_size=4,8", "--workers=2")
+    assert status != 0
+    assert "--workers 1" in " ".join(err.split())
     assert Path("outlived Ctrl-C").exists() or not spawned
 
 
-@pytest.mark.parametrize(("parts", "by_runs", "workers"), [((), 0, 1), ((), 2, 2), ((("model", "net"),), 0, 4)])
-def test_with_a_plugin_only_the_runs_count(parts, by_runs, workers, tmp_path, monkeypatch, capsys, own_parts):
+@pytest.fixture
+def pools(monkeypatch):
+    """The sizes of the pools that commands ask for, on two cores where processes always pay. None of them starts."""
+    sizes = []
+
+    def fail(*arguments):
+        sizes.append(arguments[-1])
+        raise pool.NoWorker(pool.LOST)
+
     monkeypatch.setenv("DSGD_MEMORY", "off")
-    (tmp_path / "net.py").write_text(ONLY_IN_DRIVER.format(driver=os.getpid()))
-    plugins.load(tmp_path / "net.py", parts)
-    stacks = [[dsgd.Run(n=4, steps=10**5, seed=seed)] for seed in range(4)]
-    assert automatic_workers(stacks, cores=8, by_runs=by_runs) == workers
-    assert ("--workers" in capsys.readouterr().err) == (not parts)
-    assert ("--workers" in str(Cost(2, 2, 10, 3, 4, seconds=60.0))) == (not parts)
+    monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
+    monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
+    monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
+    monkeypatch.setattr("dsgd.study.sweeps.trainer.train_in_pool", fail)
+    return sizes
+
+
+SWEEP = "run model=linear task=digits n=2 steps=2 batch_size=4,8 --device cpu --out out"
+OWN = """
+import torch
+
+def net():
+    return torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(64, 10))
+
+def load():
+    x = torch.arange(120.0).view(40, 3).sin()
+    return x, (x[:, 0] > 0).long()
+
+def loss(outputs, y):
+    return torch.nn.functional.cross_entropy(outputs, y)
+"""
+
+
+@pytest.mark.slow
+def test_without_a_users_file_a_command_starts_processes_or_else_trains_itself(pools, dsgd_command):
+    status, _, err = dsgd_command(*SWEEP.split())
+    assert (status, pools) == (0, [2])
+    assert "the processes failed to start" in err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("replaced", "option"),
+    [
+        ("", "--plugin own.py"),
+        ("", "--loss own.py:loss"),
+        ("model=linear", "--model own.py:net"),
+        ("task=digits", "--data own.py:load"),
+    ],
+)
+def test_a_users_file_keeps_a_command_in_one_process(replaced, option, pools, dsgd_command, own_parts, monkeypatch):
+    monkeypatch.setattr(jobs, "RUNS_A_WORKER", 2)
+    Path("own.py").write_text(OWN)
+    words = [word for word in SWEEP.split() if word != replaced]
+    status, _, err = dsgd_command(*words, "seed=0,1", *option.split())
+    assert (status, pools, err.count(WORKERS_ADVICE)) == (0, [], 1)
+
+
+@pytest.mark.slow
+def test_a_resumed_sweep_starts_processes_only_on_request(pools, dsgd_command, own_parts):
+    Path("own.py").write_text(OWN)
+    assert dsgd_command(*SWEEP.split(), "--plugin", "own.py")[0] == 0
+    resume = "resume", "out", "--plugin", "own.py"
+    assert (dsgd_command(*resume, "steps=3")[0], pools) == (0, [])
+
+    status, _, err = dsgd_command(*resume, "steps=4", "--workers", "2")
+    assert (status, pools) == (1, [2])
+    assert "--workers 1" in " ".join(err.split())
+    assert (dsgd_command(*resume)[0], pools) == (1, [2, 2])  # as the folder has recorded
+    assert (dsgd_command(*resume, "--workers", "1")[0], pools) == (0, [2, 2])
+
+
+def test_only_a_long_wait_names_the_option(tmp_path, own_parts):
+    for steps, is_long in ((10, False), (10**5, True)):
+        assert is_long_wait([[dsgd.Run(n=4, steps=steps, seed=seed)] for seed in range(2)]) == is_long
+    short, long = (Cost(2, 2, 10, 3, 4, seconds=seconds) for seconds in (2.0, 60.0))
+    assert "--workers" not in str(long)
+    (tmp_path / "own.py").write_text(OWN)
+    plugins.load(tmp_path / "own.py", (("model", "net"),))
+    assert ("--workers" in str(short), "--workers" in str(long)) == (False, True)
 
 
 RANDOM_FEATURES = """

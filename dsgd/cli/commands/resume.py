@@ -39,6 +39,7 @@ def resume(
     plugin: Annotated[
         list[Path] | None, typer.Option("--plugin", metavar="FILE.py", help="Python file with custom components.")
     ] = None,
+    workers: Annotated[int, typer.Option(min=0, help="Processes for many runs; 0: as the folder has recorded.")] = 0,
     track: Track = None,
     storage: Storage = None,
     as_json: Json = False,
@@ -64,6 +65,8 @@ def resume(
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]
+    if workers:
+        typed.append(f"--workers={workers}")
     overrides = overrides or []
     parts = {"model": model, "data": data, "loss": loss, "study": study}
     given = [("plugin", str(file)) for file in plugin or ()]
@@ -80,11 +83,11 @@ def resume(
         damaged = restore_runs(folder)
         if not (holds_runs(folder) or is_only_tuned(folder)):
             if typed or not (damaged and finished(folder)):  # the repair of a finished run needs none of its code
-                go_on(folder, overrides, strict, other_version, as_json, track or ())
+                go_on(folder, overrides, strict, other_version, as_json, track or (), workers)
         elif strict or other_version:
             option = "--strict" if strict else "--other-version"
             raise typer.BadParameter("got a folder of many runs; expected that of a single run", param_hint=option)
         else:
-            resume_all(folder, overrides, as_json, track or (), study=parts["study"])
+            resume_all(folder, overrides, as_json, track or (), workers, study=parts["study"])
     if any(damage_of(run, file) for run, file in damaged):  # more steps may have replaced a file
         raise typer.Exit(1)

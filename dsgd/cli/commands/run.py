@@ -16,6 +16,7 @@ from dsgd.cli.options import (
     Plugin,
     Storage,
     Track,
+    Workers,
     overrides_of,
     read_settings,
 )
@@ -40,9 +41,7 @@ def run(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print the full configuration and the estimated cost. Do not train.")
     ] = False,
-    workers: Annotated[
-        int, typer.Option(min=0, help="Number of processes for a sweep; 0: up to one per core or GPU.")
-    ] = 0,
+    workers: Workers = 0,
     as_sweep: Annotated[
         bool, typer.Option("--sweep", help="Make a sweep of a single run too, so that other jobs can add theirs.")
     ] = False,

@@ -13,6 +13,7 @@ from dsgd.cli.options import (
     Plugin,
     Storage,
     Track,
+    Workers,
     local_path,
     overrides_of,
 )
@@ -38,7 +39,7 @@ def study(
     ] = None,
     device: Device = None,
     insecure_cluster: Insecure = False,
-    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: up to one per core or GPU.")] = 0,
+    workers: Workers = 0,
     plugin: Plugin = None,
     track: Track = None,
     checkpoint_every: Annotated[int, typer.Option(min=0, help="Steps between two checkpoints; 0: by time.")] = 0,

@@ -15,6 +15,7 @@ from dsgd.cli.options import (
     Out,
     Plugin,
     Storage,
+    Workers,
     overrides_of,
     read_settings,
 )
@@ -53,7 +54,7 @@ def tune(
     device: Device = None,
     insecure_cluster: Insecure = False,
     plugin: Plugin = None,
-    workers: Annotated[int, typer.Option(min=0, help="Number of processes; 0: up to one per core or GPU.")] = 0,
+    workers: Workers = 0,
     skip_unsupported: Annotated[
         bool, typer.Option("--skip-unsupported", help="Leave out the combinations that are not supported.")
     ] = False,

@@ -22,7 +22,7 @@ from dsgd.training.provenance.plugins import named
 
 
 def execution_of(content: Mapping[str, Any], overrides: Sequence[str], workers: int, **fields: Any) -> Execution:
-    """Return the execution that a configuration asks for. With 0 `workers`, each core or GPU gets one if it pays."""
+    """Return the execution that a configuration asks for. With 0 `workers`, the trainer chooses their number."""
     backend, keeping = backend_and_keeping({"checkpoint_every": 0, **content}, overrides)
     warn_of_torch()
     warn_of_gpu(backend)

@@ -71,13 +71,14 @@ def resume_all(
     overrides: Sequence[str],
     as_json: bool,
     track: Sequence[str],
+    workers: int,
     only: str = "",
     study: str | None = None,
 ) -> None:
     """Build the folder's job again and execute it. Of a job that only its program can build, train the recorded runs.
 
     With `only`, the name of a run's folder in a sweep, the other runs stay as they are. `study` is the file of the
-    user's own study.
+    user's own study. With 0 `workers`, their recorded number holds.
     """
     began, kind = time.perf_counter(), job_kind(folder) or ("sweep" if holds_runs(folder) else "tuning")
     changeable = [key for key in CHANGEABLE if key not in OF_SINGLE_RUNS and (kind == "sweep" or key not in LENGTHS)]
@@ -86,7 +87,7 @@ def resume_all(
     refuse_reserved(folder)
     if kind == "equivalence":
         refuse_lacking_metrics(folder)
-    resume = Resume(folder, kind, overrides, track, only)
+    resume = Resume(folder, kind, overrides, track, workers, only)
     requests, _ = read_requests(folder / KINDS[kind].subfolder)
     if split_download(overrides)[0]:
         _download_data(requests)
@@ -129,6 +130,7 @@ class Resume:
     kind: str
     overrides: Sequence[str]
     track: Sequence[str]
+    workers: int
     only: str
 
     @property
@@ -165,7 +167,7 @@ class Resume:
         )
         shows: dict[str, Callable[[Any], None]] = {
             "sweep": lambda swept: None,
-            "tuning": partial(tune.show, job, self.folder, options.get("workers", 0), as_json),
+            "tuning": partial(tune.show, job, self.folder, self._workers(options), as_json),
             "equivalence": partial(equivalence.show, as_json),
             "study": partial(show_study, self.folder, as_json),
         }
@@ -234,7 +236,13 @@ class Resume:
         path = self.folder / "runs" / self.only if self.only else self.folder
         fields = {"track": self.track or options.get("track", ()), "command": words, "configs": request.configs}
         resumed_by = " ".join([resume_command(path), *map(shlex.quote, self.overrides)])
-        return execution_of(options, self.overrides, options.get("workers", 0), resumed_by=resumed_by, **fields)
+        if self.workers:
+            resumed_by += f" --workers {self.workers}"
+        return execution_of(options, self.overrides, self._workers(options), resumed_by=resumed_by, **fields)
+
+    def _workers(self, options: Mapping[str, Any]) -> int:
+        recorded: int = options.get("workers", 0)
+        return self.workers or recorded
 
     def remedy(self, request: Request) -> str:
         """Return the advice to repeat the command or the call that has made a request."""

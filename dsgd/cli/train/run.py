@@ -61,6 +61,7 @@ def go_on(
     other_version: bool,
     as_json: bool,
     track: Sequence[str] = (),
+    workers: int = 0,
 ) -> None:
     """Continue an interrupted run; print the summary of a finished one."""
     summary = finished(folder)
@@ -81,7 +82,7 @@ def go_on(
     if is_longer and not needs_own_folder and (sweep := sweep_of(folder)):
         from dsgd.cli.train.resume_all import resume_all  # a single run starts without the code of sweeps
 
-        resume_all(sweep, overrides, as_json, track, only=folder.resolve().name)
+        resume_all(sweep, overrides, as_json, track, workers, only=folder.resolve().name)
         return
     check_machine(config.run, config.backend)
     warn_of_torch()

@@ -25,12 +25,10 @@ from dsgd.recording.stored.opening import stored_settings, with_last
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
-from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import settings_with
 from dsgd.training.settings.lost_values import states_n, warn_of_overrides
 from dsgd.training.settings.named_settings import NAMED, named_paths
-from dsgd.training.settings.optimizer_rate import warn_of_default_rate
 from dsgd.training.settings.parameters import with_preset_components
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
@@ -197,14 +195,11 @@ def _run(given: Mapping[str, Any]) -> Run:
     problems += conflicts
     if "task" not in given:
         problems.append(f"task: missing; expected one of {', '.join(TASKS)}")
-    # A schedule that is an object does not show if its rate was typed, so the warning is given here and not by `Run`.
-    values = {"learning_rate": Constant(), **values}
     if "topology" in values and not states_n(given):  # the run's clients may set it
         values["topology"] = given["topology"]
     problems += _refusals(values)
     if problems:
         raise ConfigError(*problems)
-    warn_of_default_rate(given, values.get("optimizer"))
     run = Run(**values)
     vars(run)[NAMED] = named_paths(given)
     return run

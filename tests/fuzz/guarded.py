@@ -20,7 +20,7 @@ from dsgd.recording import signals
 
 LONGEST_LINE = 500
 MOST_LINES = 40
-ADVICE = r"twins: got |gradient: |lr: got none|algorithm: got d2 with a W|.* has no effect, since "
+ADVICE = r"twins: got |gradient: |algorithm: got d2 with a W|.* has no effect, since "
 ADVICE += r"|\w+: the run ends inside a communication round|topology\.weights: .*W is only row-stochastic"
 ADVICE += r"|optimizer_state: got reset with rounds of one step|n: an override has reset it"
 MOST_HASHED = 2**24  # bytes of a file

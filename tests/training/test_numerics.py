@@ -28,7 +28,8 @@ RUNS = {
     "weight_diversity": "gradient=weight_diversity topology.graph=erdos_renyi seed=1",
     "ssam": "gradient=ssam gossip.name=partial gossip.share=0.5 starts=own",
     "vasso": "task=label_noise task.source=digits gradient=vasso topology.schedule=random_matching",
-    "long_tail": "task=long_tail task.source=digits task.largest=50 task.imbalance=0.1 gradient=csam optimizer=lamb",
+    "long_tail": "task=long_tail task.source=digits task.largest=50 task.imbalance=0.1 gradient=csam "
+    "optimizer=lamb lr=0.1",
     "batch_norm": "task=digits task.train_size=64 model=resnet8 model.norm=batch",
     # The default text changes with every patch release of Python, and this one with its version of Unicode.
     "transformer": "task=text task.domain=names task.train_size=64 task.test_size=64 model=transformer model.width=8",

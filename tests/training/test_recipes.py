@@ -235,7 +235,6 @@ class Forgetful(optim.SGD):
         ({"optimizer": Forgetful}, "cannot be repeated"),
         ({"optimizer": TorchOptimizer("lr_scheduler")}, "kind: "),
         ({"optimizer": Grouped(("head.*",))}, "parameters: "),
-        ({"learning_rate": STEPPED}, "lr: "),
         ({"learning_rate": lr_scheduler.ReduceLROnPlateau, "lr": 0.1}, "learning_rate: "),
         ({"learning_rate": TorchScheduler(0.1, "OneCycleLR", {"max_lr": 1, "total_steps": 20})}, "cycle_momentum"),
     ],

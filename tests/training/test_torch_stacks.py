@@ -140,9 +140,8 @@ def test_a_first_step_is_one_call_and_leaves_the_state_of_single_replicas_in_its
 
 
 @pytest.mark.parametrize("option", ["fused", "capturable"])
-def test_an_option_for_gpus_is_dropped_with_a_note(option):
+def test_an_option_for_gpus_is_dropped(option):
     create = partial(optim.AdamW, **{option: True})
-    with pytest.warns(UserWarning, match=f"optimizer: got AdamW with {option}=True, which dsgd ignores"):
-        OwnOptimizer("AdamW", "", create).init(ensemble(0))
+    OwnOptimizer("AdamW", "", create).init(ensemble(0))
     expected = torch.stack([plain_replica(optim.AdamW, row) for row in range(ROWS)])
     torch.testing.assert_close(trained(create)[0], expected, rtol=1e-12, atol=1e-12)

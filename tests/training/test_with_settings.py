@@ -201,33 +201,16 @@ def test_deriving_and_showing_load_no_data(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("old", "name", "value", "lost"),
+    ("old", "change"),
     [
-        ({"n": 9}, "topology", "torus", "n: .* from 9 to 16"),
-        ({"topology": {"weights": "lazy"}}, "topology", "torus", "topology.weights: .* from lazy to auto"),
-        ({"task": SKEWED}, "task", "digits", "task.partition: .* from dirichlet to iid"),
-        ({"lr": 0.5}, "learning_rate", "cosine", "lr: .* from 0.5 to 0.1"),
+        ({"n": 9}, {"topology": "torus"}),
+        ({"topology": {"weights": "lazy"}}, {"topology": G}),
+        ({"task": SKEWED}, {"task": "xor"}),
+        ({"lr": 0.5}, {"learning_rate": "cosine"}),
+        ({"optimizer": Sgd(0.9)}, {"optimizer": "sgd"}),
+        ({"learning_rate": "wsd", "topology": "star"}, {"lr": 0.3, "n": 5}),
     ],
 )
-def test_a_released_spelling_keeps_its_result_and_names_the_lost_value(old, name, value, lost):
-    run, expected = Run(**old), Run(**{name: value})
-    with pytest.warns(UserWarning, match=f"^{lost}; run.with_settings") as caught:
-        assert replace(run, **{name: value}) == expected
-    assert [one.filename for one in caught] == [__file__]
-    with pytest.warns(UserWarning, match=f"^{lost}; add "):
-        assert dsgd.load_config(run.describe(), [f"{name}={value}"]) == expected
-
-
-def test_no_warning_without_a_lost_value(recwarn):
-    run = Run(SKEWED, n=9, lr=0.5)
-    replace(Run(), topology="torus", task="digits", learning_rate="cosine")
-    replace(run, topology="torus", n=16, task=Task(), learning_rate=Cosine())
-    replace(run, topology=G, learning_rate=0.1)
-    dsgd.load_config(run.describe(), ["topology=torus", "n=16", "task.partition=iid", "learning_rate.name=cosine"])
-    assert [str(one.message) for one in recwarn if one.category is UserWarning] == []
-
-
-@pytest.mark.parametrize("change", [{"lr": 0.3}, {"n": 32}])
-def test_replace_with_a_short_form_names_with_settings(change):
-    with pytest.raises(ValueError, match=r"run\.with_settings\("):
-        replace(Run(), **change)
+def test_replace_keeps_what_it_does_not_name(old, change):
+    run = Run(**old)
+    assert replace(run, **change) == run.with_settings(**change) != Run(**change)

@@ -17,10 +17,11 @@ from dsgd.errors import UserError
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.first_defaults import FIRST_DEFAULTS, FIRST_SETTINGS
 from dsgd.training.provenance.own_parts import described
-from dsgd.training.provenance.stored_configs import changed_defaults, completed
+from dsgd.training.provenance.stored_configs import DEFAULT_RATE, changed_defaults, completed
 from dsgd.training.run import Run, derive
 from dsgd.training.settings.dotted_keys import with_value
 from dsgd.training.settings.named_settings import named_in
+from dsgd.training.settings.optimizer_rate import follows_optimizer
 from dsgd.training.settings.run_fields import LISTS
 from dsgd.training.settings.task_defaults import task_defaults
 
@@ -47,6 +48,10 @@ def with_defaults(run: Run, then: Settings, configs: Sequence[Settings], named: 
         return run
     named = [*(named_in(run) if named is None else named), *task_defaults(run.task)]
     stored = [completed(config) for config in configs]
+    lr = then.get(DEFAULT_RATE, FIRST_DEFAULTS[DEFAULT_RATE])
+    stored_rates = [_at(config, ("learning_rate", "lr")) for config in stored]
+    if follows_optimizer(run) and lr != run.lr and lr in stored_rates:
+        run = derive(run, {"lr": lr})
     # One at a time, since a default may follow from another, as that of `measure_every` does from `evaluation`.
     while change := _next_change(run, then, stored, named):
         named.append(change[0])

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value, check_least
+from dsgd.training.recipe.torch_optim import UNSET_LR
 from dsgd.training.recipe.torch_scheduler import TorchScheduler
 from topologies.arguments import about
 
@@ -107,10 +108,10 @@ class Constant:
 
     Like any schedule it also takes a linear warm-up, by `warmup` or `warmup_epochs`, and `floor`.
 
-    - `lr`: the learning rate; 0 gives pure gossip
+    - `lr`: the learning rate, by default the optimizer's; 0 gives pure gossip
     """
 
-    lr: float = 0.1
+    lr: float = UNSET_LR
 
     def __post_init__(self) -> None:
         check_least(self, lr=0)
@@ -138,7 +139,7 @@ class Multistep:
     - `from_zero`: warm up by the factor max(`floor`, step / `warmup`), as the code of Zhu et al. does
     """
 
-    lr: float = 0.1
+    lr: float = UNSET_LR
     warmup: int = 0
     floor: float = 0.1
     milestones: tuple[float, ...] = MILESTONES
@@ -202,7 +203,7 @@ class Cosine:
     - `warmup_epochs`: the epochs of the warm-up, in place of `warmup`
     """
 
-    lr: float = 0.1
+    lr: float = UNSET_LR
     warmup: int = 0
     floor: float = 0.1
     final: float = 0.0

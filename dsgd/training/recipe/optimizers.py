@@ -133,6 +133,7 @@ class OptimizerTraits:
             `optimizer_state` needs this method. A subclass with another `update` does not inherit it.
         lr_by_row: It also works if `lr` is a vector with one number per replica. Runs that differ in their
             learning rates may then train together. A subclass of one of dsgd's optimizers does not inherit it.
+        default_lr: The learning rate of a run that gives none.
     """
 
     linear: bool = False
@@ -142,6 +143,7 @@ class OptimizerTraits:
     in_place: bool = False
     update_with: Callable[[Params, Memory, Params, float, Replace], tuple[Scaled, Memory]] | None = None
     lr_by_row: bool = False
+    default_lr: float = 0.1
 
 
 @dataclass(frozen=True)
@@ -252,6 +254,7 @@ class AdamW:
     decay: Decay = "all"
 
     in_place = lr_by_row = True
+    default_lr = 0.001
 
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)
@@ -287,6 +290,7 @@ class Lamb:
     decay: Decay = "all"
 
     in_place = lr_by_row = True
+    default_lr = 0.001
 
     def __post_init__(self) -> None:
         check_below_one(beta1=self.beta1, beta2=self.beta2)

@@ -6,7 +6,6 @@ step, given that state, and asked for one step. `torch_stacks` steps the element
 
 from __future__ import annotations
 
-import warnings
 from bdb import BdbQuit
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -34,6 +33,8 @@ Options = dict[str, bool | int | float | str | list[int] | list[float] | tuple[f
 
 NUMBERS: dict[str, Callable[[Any], Any]] = {"bool": bool, "int": int, "float": float}
 SOME_LR = 1e-3
+# The `lr` of a schedule that was given none. It works as 0.1, but a run knows it by its identity, and replaces it.
+UNSET_LR = float("0.1")
 TRIAL_STEPS, TRIAL_SIDE = 7, 3
 OWN_LR = (
     "got a learning rate of the optimizer's own; expected that of the run, or a multiple of it: "
@@ -332,7 +333,7 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
         try:
             lasting, slower = (create(leaves, lr=lr) for lr in (SOME_LR, SOME_LR / 2))
             _check_parameters(lasting, leaves, name)
-            dropped = drop_gpu_options(lasting)
+            drop_gpu_options(lasting)
             for gradient in gradients:
                 change, memory = _stepped(create, p.like(gradient), memory, p, SOME_LR)
                 p = p + change
@@ -350,6 +351,3 @@ def _try_out(create: Create, name: str, layout: Layout) -> None:
     if not torch.allclose(p.matrix, start, rtol=0, atol=1e-10):
         wanted = "one that draws nothing, and remembers only tensors and numbers in `state` and `param_groups`"
         raise InputError(f"got {name}, whose steps cannot be repeated from its state; expected {wanted}")
-    for option in dropped:
-        reason = "it updates many replicas in one call instead, which changes only the rounding"
-        warnings.warn(f"optimizer: got {name} with {option}=True, which dsgd ignores; {reason}", stacklevel=1)

@@ -13,7 +13,7 @@ from typing import Any, TypeGuard
 
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.introspection.digests import digest
-from dsgd.training.recipe.torch_optim import Options, subclass
+from dsgd.training.recipe.torch_optim import UNSET_LR, Options, subclass
 
 MOMENTUM = 0.5  # of the optimizer that stands in, to see if a scheduler changes it
 MOST_STEPS = 10**7  # all rates are computed before the run
@@ -30,7 +30,7 @@ class TorchScheduler:
       None means `step`, but a run by epochs or rounds needs a value
     """
 
-    lr: float = 0.1
+    lr: float = UNSET_LR
     kind: str = "ConstantLR"
     options: Options = field(default_factory=dict, hash=False)
     interval: str | tuple[int, ...] | None = field(default=None, hash=False)

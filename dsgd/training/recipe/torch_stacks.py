@@ -45,17 +45,16 @@ def may_be_elementwise(create: object) -> bool:
     return kind is None or _is_elementwise(kind)
 
 
-def drop_gpu_options(optimizer: Any) -> list[str]:
-    """Turn off the options that keep a new optimizer from stepping many replicas at once, and return their names."""
+def drop_gpu_options(optimizer: Any) -> None:
+    """Turn off the options that keep a new optimizer from stepping many replicas at once."""
     dropped = [key for key in GPU_OPTIONS if any(group.get(key) for group in optimizer.param_groups)]
     if not (dropped and _is_unmodified(optimizer)):
-        return []
+        return
     for group, key in product(optimizer.param_groups, dropped):
         group[key] = None  # fused=False would also turn off `foreach`
     for state in optimizer.state.values():
         if "step" in state:  # Adagrad's constructor has made its counters
             state["step"] = state["step"].new_zeros((), device="cpu")
-    return dropped
 
 
 def step_stacked(

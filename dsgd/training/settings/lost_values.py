@@ -12,9 +12,7 @@ from dsgd.errors import cut, one_line
 from dsgd.training.recipe.learning_rates import WARMUP_LENGTHS, Constant
 from dsgd.training.settings.changed_run import is_whole_task, rate_and_warmup
 from dsgd.training.settings.changed_topology import topology_mapping
-from dsgd.training.settings.length import COPIED, Defaulted
 from dsgd.training.settings.named_topology import DEFAULT
-from dsgd.training.settings.optimizer_rate import with_optimizers_rate
 from dsgd.training.settings.parameters import as_mapping
 from dsgd.training.settings.parts import PLAIN
 from dsgd.training.settings.registry import name_of
@@ -53,17 +51,6 @@ def states_n(settings: Mapping[str, Any]) -> bool:
     graphs = [settings.get(key) for key in ("topology", "topology.graph", "topology.graph.name")]
     n = settings.get("topology.n", settings.get("n"))
     return any("n" in stated_values({"topology": graph, "n": n}) for graph in graphs)
-
-
-def warn_of_replace(arguments: Mapping[str, Any], run: Any) -> None:
-    """Warn of the values that `run` has lost, if `dataclasses.replace` has passed these arguments."""
-    if not isinstance(copied := arguments.get(COPIED), Defaulted):
-        return
-    stated = stated_values(with_optimizers_rate(arguments))
-    if stated.keys() != DEFAULTS.keys():
-        for key, value in _lost(_values_of(copied.run), stated, run).items():
-            sentence = f"{key}: replace() has reset it from {value} to {DEFAULTS[key]}"
-            warnings.warn(f"{sentence}; run.with_settings(...) keeps what you do not name", stacklevel=5)
 
 
 def warn_of_overrides(content: Mapping[str, Any], overridden: Mapping[str, Any], run: Any) -> None:

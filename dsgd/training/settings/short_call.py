@@ -13,6 +13,7 @@ from dsgd.training.recipe.learning_rates import without_warmup
 from dsgd.training.settings.changed_run import chosen_fields, rate_and_warmup
 from dsgd.training.settings.changed_topology import STATIC, topology_mapping
 from dsgd.training.settings.length import counts_interval
+from dsgd.training.settings.optimizer_rate import default_rate
 from dsgd.training.settings.parameters import is_default, mapping_of, parameters_of, without
 from dsgd.training.settings.parts import PLAIN
 from dsgd.training.settings.task_defaults import left_to_task, task_defaults
@@ -20,7 +21,7 @@ from dsgd.training.settings.user_arguments import BoundData
 from topologies.custom_graph import CustomGraph
 
 MOST_ITEMS = 12  # of a list
-USUAL = {"task": "'digits'", "topology": "'ring'", "n": "16", "learning_rate": "'constant'", "lr": "0.1"}
+USUAL = {"task": "'digits'", "topology": "'ring'", "n": "16", "learning_rate": "'constant'"}
 
 
 def short_settings(run: Any) -> dict[str, str]:
@@ -33,7 +34,7 @@ def short_settings(run: Any) -> dict[str, str]:
     for name, value in without(chosen_fields(run), *of_task.keys() & left_to_task(run)).items():
         declaration = run.__dataclass_fields__[name]
         depends_on_length = name in ("measure_every", "metrics") and counts_interval(run)
-        has_other_default = depends_on_length or name in of_task
+        has_other_default = depends_on_length or name in (*of_task, "learning_rate")
         if not declaration.repr or (is_default(value, declaration) and not has_other_default):
             continue
         if name == "task":
@@ -47,7 +48,7 @@ def short_settings(run: Any) -> dict[str, str]:
         elif name == "learning_rate":
             schedule = mapping_of(without_warmup(value)) | rate_and_warmup(value)
             keywords[name] = without(schedule, "lr")
-            if "lr" in schedule:
+            if "lr" in schedule and str(schedule["lr"]) != str(default_rate(run.optimizer)):
                 keywords["lr"] = schedule["lr"]
         else:
             keywords[name] = value

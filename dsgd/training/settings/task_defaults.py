@@ -72,5 +72,5 @@ def with_task_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def left_to_task(run: object) -> tuple[str, ...]:
-    """Return the settings that follow the run's task. `dataclasses.replace` keeps their values, as if chosen."""
+    """Return the settings that follow the run's task."""
     return tuple(vars(run).get(LEFT_TO_TASK, ()))

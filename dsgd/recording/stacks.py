@@ -22,6 +22,7 @@ from dsgd.recording.signals import Wish
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import OpenRun
 from dsgd.recording.stored.policy import FOUND_BY_KEY
+from dsgd.recording.trackers import known_ids, write_ids
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import SUMMARY
@@ -72,6 +73,8 @@ class RecordedStack:
         """Open the folders of the unfinished runs that continue from the earliest step."""
         for recorder in self._open.values():
             recorder.folder.event("place_lost", sentence="its worker was lost; it continues from the newest checkpoint")
+        # A run that starts again in a new folder stays one run at its trackers.
+        tracker_ids = {index: known_ids(recorder.folder.path) for index, recorder in self._open.items()}
         self.abort()
         if not self._left or self.wish.stated():
             return None
@@ -99,6 +102,8 @@ class RecordedStack:
                 if member.path.exists():
                     shutil.rmtree(member.path)
                 folder = create_folder(member.config, member.path, environment)
+                if tracker_ids.get(index):
+                    write_ids(folder.path, tracker_ids[index])
                 if len(self.members) > 1:
                     folder.event(STACKED, stack=name)
             recorder = Recorder(member.config, folder, self.wish, saved[index], label=member.label, **facts)

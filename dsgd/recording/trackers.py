@@ -257,8 +257,7 @@ class Tracker:
 
     def _open(self, start: Start) -> None:
         self._logger = TRACKERS[self.name](start)
-        ids = {**known_ids(start.folder), self.name: self._logger.id}
-        write_atomically(start.folder / IDS, to_json(ids, indent=2) + "\n")
+        write_ids(start.folder, {**known_ids(start.folder), self.name: self._logger.id})
 
     def _log(self, logger: Logger, numbers: Mapping[str, float]) -> None:
         """Log a row. If a column is refused, log each column alone, and leave out the refused ones from now on."""
@@ -355,6 +354,11 @@ def known_ids(folder: Path) -> dict[str, str | None]:
         return json_in(folder / IDS)
     except OSError, ValueError:
         return {}
+
+
+def write_ids(folder: Path, ids: Mapping[str, str | None]) -> None:
+    """Store the ids of a run at its trackers in the run's folder."""
+    write_atomically(folder / IDS, to_json(dict(ids), indent=2) + "\n")
 
 
 def _warn(sentence: str) -> None:

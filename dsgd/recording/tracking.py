@@ -39,7 +39,7 @@ def start_trackers(
 
     trackers = []
     for name in dict.fromkeys(track):
-        ids = {} if step is None else known_ids(folder)
+        ids = known_ids(folder)
         start = Start(folder, resolved(config), step if name in ids else None, ids.get(name), *names or ())
         trackers.append(Tracker(name, start, config.run.steps, _warn))
         for row in () if name in ids else rows:

@@ -168,3 +168,29 @@ def test_a_logged_column_below_another_has_the_same_x_axis(small, tmp_path):
     swept = dsgd.sweep(small(algorithm=Leaky(), steps=4, measure_every=2), lr=[0.1, 0.2], out=tmp_path)
     figure = swept.plot("consensus_distance", "correction", col="lr", log="")
     assert (len(figure.axes), len({axes.get_xlim() for axes in figure.axes})) == (4, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first_step", [0, 2])
+def test_a_stack_that_starts_again_keeps_one_run_each_at_the_logger(small, tmp_path, monkeypatch, first_step):
+    statuses = {}
+
+    class Tracker(Heard):
+        told = []  # noqa: RUF012
+
+        def __init__(self, start):
+            self.id = start.id or f"{start.name} {len(statuses)}"
+            statuses[self.id] = "running"
+
+        def close(self, status):
+            statuses[self.id] = status
+
+    @dataclass(frozen=True)
+    class Stacking(Logging):
+        row_wise = True
+
+    monkeypatch.setattr(trackers, "TRACKERS", {"numpy": Tracker})
+    algorithm = Stacking(lambda step, x: {"beta": 0.5} if step.at.step >= first_step else {})
+    assert packs([small(algorithm=algorithm, seed=seed) for seed in (0, 1)]) == [[0, 1]]
+    dsgd.sweep(small(steps=4, algorithm=algorithm), seed=[0, 1], out=tmp_path, track=["numpy"])
+    assert statuses == {"seed=0 0": "ok", "seed=1 1": "ok"}

@@ -11,6 +11,11 @@ class ClusterNodes:
     def __init__(self) -> None:
         self._hosts: list[str] = []
 
+    @property
+    def have_started(self) -> bool:
+        """True if any worker has started."""
+        return bool(self._hosts)
+
     def number(self, host: str) -> int:
         """Return a node's number, and announce a new one."""
         if host not in self._hosts:

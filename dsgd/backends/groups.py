@@ -116,7 +116,7 @@ def _parts_after(error: Exception, runs: Sequence[Run], part: Sequence[int]) -> 
         return []
     if isinstance(error, NotStackable):
         return [[index] for index in range(len(runs))]
-    # The runs at one learning rate may have caused it, as with a loss that refuses NaN.
+    # The runs at one learning rate may have caused it, as with a custom loss that refuses NaN.
     by_values: dict[str, list[int]] = defaultdict(list)
     for index in part:
         by_values[rate_and_noise_of(runs[index])].append(index)

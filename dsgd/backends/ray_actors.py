@@ -172,7 +172,11 @@ class RayBackend:
         """Group the runs that one task trains together; each group lists indices into `runs`."""
         if not self.spreads:
             return [[index] for index in range(len(runs))]
-        return packs(runs, on_gpu=self.device == "cuda")
+        if self.device != "auto" or len(runs) == 1:
+            return packs(runs, on_gpu=self.device == "cuda")
+        with self._session(runs) as session:
+            fleet = self._fleet(session, warnings.warn, lambda: False)
+            return packs(runs, on_gpu=fleet.needs.gpus > 0)
 
     def spread(self, parts: Sequence[Sequence[Run]]) -> Iterator[tuple[int, list[Recorded]]]:
         """Train groups of runs on the cluster; yield each group's index and recordings as it finishes."""

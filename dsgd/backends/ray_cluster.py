@@ -115,7 +115,7 @@ def _without_uv_hook() -> AbstractContextManager[object]:
 
     from ray._private import ray_constants
 
-    return patch.object(ray_constants, UV_HOOK, uses_uv_hook(), create=True)  # Ray reads it when it is imported
+    return patch.object(ray_constants, UV_HOOK, uses_uv_hook())  # Ray reads it when it is imported
 
 
 def _reload_settings() -> None:

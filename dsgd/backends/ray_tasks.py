@@ -18,7 +18,7 @@ from dsgd.backends.project.location import pack
 from dsgd.backends.ray_fleet import Actors
 from dsgd.backends.ray_gpus import Arrival, BadGpus
 from dsgd.backends.ray_task import TaskSetup, train_in_task
-from dsgd.backends.ray_worker import Whereabouts, ask_node, loss_reason, start_failure
+from dsgd.backends.ray_worker import Whereabouts, ask_node, is_broken_start, loss_reason, start_failure
 from dsgd.backends.restarts import Restartable
 from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
@@ -63,6 +63,8 @@ def spread(
                 if tasks.settle(index, reference):
                     yield index
     except RayError as error:
+        if is_broken_start(error):
+            raise BackendError(f"no worker starts ({loss_reason(error)})") from None
         raise BackendError(f"the tasks cannot reach the driver ({type(error).__name__}); repeat the command") from None
     finally:
         tasks.close()
@@ -177,6 +179,8 @@ class _Tasks:
             if failure or has_failed_run:
                 self._workers.announce(index)
         except RayError as error:
+            if is_broken_start(error) and not self._workers.have_started:
+                raise
             failure = start_failure(error)
             if not failure:
                 lost = self._workers.note_loss(index, error)

@@ -15,7 +15,7 @@ from typing import Any
 from dsgd.backends.devices import hiding_gpus
 from dsgd.backends.project.location import Location, pack, unpack, working_in
 from dsgd.backends.ray_cluster import head_answers, is_own_cluster
-from dsgd.backends.supervisor import LONGEST_PAUSE, BackendError, PlaceLost, failure_of
+from dsgd.backends.supervisor import LONGEST_PAUSE, BackendError, BrokenStart, PlaceLost, failure_of
 from dsgd.backends.worker import Rank
 from dsgd.backends.worker_errors import anonymous, relative_frames
 from dsgd.backends.worker_output import flush_output, output_to, read_output
@@ -111,6 +111,8 @@ class ActorPlace:
             except GetTimeoutError:
                 raise PlaceLost(f"{self._name()} did not answer within {seconds:g} s") from None
             except RayError as error:
+                if is_broken_start(error):
+                    raise BrokenStart(f"{self._name()} did not start ({loss_reason(error)})") from None
                 raise start_failure(error) or PlaceLost(f"{self._name()} is gone ({loss_reason(error)})") from None
             self._add_output(output, start)
             if isinstance(answer, BackendError):
@@ -205,12 +207,21 @@ def start_failure(error: Exception) -> BackendError | None:
     return failure
 
 
+def is_broken_start(error: Exception) -> bool:
+    """Return True if Ray has given up starting the process of an actor or a task."""
+    from ray.exceptions import ActorUnschedulableError, RaySystemError
+
+    return isinstance(error, ActorUnschedulableError | RaySystemError)
+
+
 def loss_reason(error: Exception) -> str:
     """Name Ray's error. The runtime environment fails by a wrong setting too, and not only with its node."""
     from ray.exceptions import RuntimeEnvSetupError
 
     if isinstance(error, RuntimeEnvSetupError):
         return f"Ray cannot set up its runtime environment: {_last_line(anonymous(str(error)))}"
+    if is_broken_start(error):
+        return f"Ray says: {_last_line(anonymous(str(error)))}"
     return type(error).__name__
 
 

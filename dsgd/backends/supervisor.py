@@ -58,6 +58,10 @@ class PlaceLost(RuntimeError):
     """A worker is gone, or did not answer in time."""
 
 
+class BrokenStart(PlaceLost):
+    """A worker's process has failed to start several times. Another node may do better, if one has ever started any."""
+
+
 class RoomToGrow(Exception):
     """A run with too few workers has just saved a checkpoint, and more workers are available."""
 
@@ -267,6 +271,8 @@ class _Supervisor:
         Raises:
             BackendError: No restart is left. A checkpoint since the last loss allows all of them again.
         """
+        if isinstance(lost, BrokenStart) and not self.session.nodes.have_started:
+            raise BackendError(str(lost)) from None
         if self.audience.kept_step > self.last_loss:
             self.restarts_left = self.terms.restarts
         if isinstance(lost, GpuError) and not self._admit_gpu_error(lost):

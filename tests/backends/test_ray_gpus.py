@@ -1,10 +1,12 @@
 """GPUs that Ray counts: those of an imitated Apple Silicon Mac, which torch's CUDA does not see, and tasks on them."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 import torch
 
+import dsgd
 from dsgd.backends import RayBackend, ray_actors, ray_tasks
 from dsgd.backends.session import Session
 from tests.backends.test_flags_in_workers import SET, Flags, flags_in, users_flags
@@ -32,6 +34,14 @@ def test_auto_takes_a_gpu_only_if_torch_can_use_it(monkeypatch, settings, on_nod
     monkeypatch.setattr(ray_actors, "gpus_have_cuda", lambda seconds: asked.append(seconds) or on_node)
     assert RayBackend(**settings)._gpus(Session(), None) == gpus
     assert len(asked) == (on_node is not None)
+
+
+@pytest.mark.parametrize(("gpus", "stacks"), [(0, 3), (1, 1)])
+def test_auto_stacks_as_many_runs_as_suit_the_clusters_device(monkeypatch, gpus, stacks):
+    monkeypatch.setattr(ray_actors, "connect", lambda *arguments: None)
+    monkeypatch.setattr(RayBackend, "_fleet", lambda *arguments: SimpleNamespace(needs=SimpleNamespace(gpus=gpus)))
+    runs = [dsgd.Run(n=16, batch_size=64, lr=lr) for lr in (0.1, 0.2, 0.3)]
+    assert len(RayBackend(address="auto").packs(runs)) == stacks
 
 
 @pytest.mark.parametrize(("gpus", "calls"), [(1, 1), (0.5, 1), (0, 0)])

@@ -2,6 +2,7 @@
 
 import math
 from copy import deepcopy
+from itertools import cycle
 
 import pytest
 import torch
@@ -106,6 +107,23 @@ def test_labels_that_a_model_with_an_auxiliary_loss_would_shift_twice_or_never_a
         dsgd.train(task=pairs(), model=models.Shifting(penalty=0.1), loss="of_model", **SHORT)
     with pytest.raises(KnobError, match=r"^loss: .*copying the input tokens; expected .*`targets`"):
         dsgd.train(task=text_task(tmp_path), model=models.NotShifting(penalty=0.1), loss="of_model", **SHORT)
+
+
+@pytest.mark.parametrize("pattern", [(0, 1), (0, 0, 1), (0, 0, 1, 1, 1)])
+def test_the_shift_is_judged_alike_if_the_loss_repeats_only_up_to_rounding(tmp_path, pattern):
+    errors = cycle(pattern)
+
+    def unsteady(kind):
+        class Unsteady(kind):
+            def forward(self, idx, labels):
+                returned = super().forward(idx, labels)
+                return returned | {"loss": returned["loss"] * (1 + 2e-7 * next(errors))}
+
+        return Unsteady()
+
+    dsgd.train(task=text_task(tmp_path), model=unsteady(models.Shifting), loss="of_model", **SHORT)
+    with pytest.raises(KnobError, match="copying the input tokens"):
+        dsgd.train(task=text_task(tmp_path), model=unsteady(models.NotShifting), loss="of_model", **SHORT)
 
 
 @pytest.mark.filterwarnings("default")

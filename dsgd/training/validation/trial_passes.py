@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 LOOKED_AT = 256  # training examples, among which the longest and the shortest are taken
 SAME, SAME_IN_16_BITS = 1e-4, 1e-2  # relative gaps that rounding explains
+ORDER_OF_SUMS = 1e-6  # the relative gap between two passes on a GPU, which adds in no fixed order
+OTHER_TOKENS = 4  # that are tried as a label
 
 
 def model_loss_of(data: DataSet, module: nn.Module) -> ModelLoss:
@@ -124,18 +126,27 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
         return False
     as_given = replace(own, causal=False, shifted=False)
     loss = returned(network, as_given, x, y)[0]
-    if returned(network, as_given, x, y)[0] != loss:  # a loss that does not repeat tells nothing
+    rounding = ORDER_OF_SUMS * abs(float(loss))
+
+    def changes_loss(labels: Tensor, least: float) -> bool:
+        return abs(float(returned(network, as_given, x, labels)[0] - loss)) > least
+
+    if changes_loss(y, rounding):  # a loss that does not repeat tells nothing
         return False
 
-    def reads_label(position: int) -> bool:
-        other = y.clone()
-        other[:, position] = (y[:, position] == 0).long()
-        return bool(returned(network, as_given, x, other)[0] != loss)
+    def reads_label(position: int, least: float = rounding) -> bool:
+        # In a long text, one other token may change the mean loss by less than rounding does.
+        for token in y[y >= 0].unique()[:OTHER_TOKENS]:
+            other = y.clone()
+            other[:, position] = token
+            if changes_loss(other, least):
+                return True
+        return False
 
     if own.shifted:
         return reads_label(0)
-    # The loss of a head that starts at zero depends on no label.
-    return not reads_label(0) and reads_label(1)
+    # The loss of a head that starts at zero depends on no label, and that of a small head hardly does.
+    return not reads_label(0) and reads_label(1, 4 * rounding)
 
 
 def check_shift(run: Run, data: DataSet, network: Network) -> None:

@@ -6,12 +6,16 @@ import os
 import tempfile
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 import numpy as np
 
+from dsgd.backends.local import LocalBackend
 from dsgd.data import from_torch
+from dsgd.ensemble.torch_flags import TorchFlags
+from dsgd.errors import Diverged
 from dsgd.recording.train_run import train
 from dsgd.selftest.findings import Finding, judged, noted, within
 from dsgd.selftest.small_runs import (
@@ -98,15 +102,65 @@ def algorithms() -> Finding:
     return _against_cpu(FLOAT32, runs)
 
 
+def stacked_rates() -> Finding:
+    """Train three learning rates in one stack. The largest diverges, and `BCELoss` must not get its NaN."""
+    from torch import nn
+
+    def logistic() -> nn.Module:
+        return nn.Sequential(nn.Linear(4, 1), nn.Sigmoid())
+
+    runs = [_two_classes(model=logistic, loss=nn.BCELoss(), lr=lr) for lr in (1e-3, 1e-2, 1e30)]
+    *results, diverged = LocalBackend("cuda").train_pack(runs, [()] * len(runs))
+    if not isinstance(diverged, Diverged):
+        return Finding("failed", "a learning rate of 1e30 did not diverge")
+    errors = {}
+    for run, result in zip(runs, results, strict=False):
+        if isinstance(result, Exception):
+            raise result
+        errors[f"lr = {run.lr}"] = error_of(run, result.params, by_plain_torch(run))
+    return within(FLOAT32, f"{STEPS} steps are off the CPU's by", errors)
+
+
+def optimum() -> Finding:
+    """Measure a logistic regression's suboptimality in a program that allows TF32."""
+    import torch
+
+    run = _two_classes(model="linear", metrics=["optimum"])
+    with TorchFlags.current().applied():
+        torch.set_float32_matmul_precision("high")
+        error = _column_error(run, "suboptimality_mean_model")
+    return within(FLOAT32, "suboptimality is off the CPU's by", {"logistic regression": error})
+
+
+def _two_classes(**settings: Any) -> Run:
+    x = np.random.default_rng(0).normal(size=(96, 4)).astype(np.float32)
+    examples = x, (x.sum(axis=1) > 0).astype(np.int64)
+    return small_run(task=(examples, examples), optimizer={"name": "sgd", "weight_decay": 0.1}, **settings)
+
+
+def text_file() -> Finding:
+    with tempfile.TemporaryDirectory(prefix="dsgd-doctor-") as folder:
+        file = Path(folder, "input.txt")
+        file.write_text("each node averages with its neighbours\n" * 20, encoding="utf-8")
+        task = {"name": "text", "file": file, "context": 8}
+        run = small_run(task=task, model={"name": "gpt", "width": 16, "depth": 1})
+        return _against_cpu(FLOAT32, {"gpt": run})
+
+
 def recurrent() -> Finding:
     """Measure an LSTM: cuDNN has neither second derivatives for it, nor first ones in evaluation mode."""
     metrics = [{"name": "curvature", "examples": 16, "probes": 0}]
     run = small_run(model=_lstm, steps=2, metrics=metrics)
     with unrounded_convolutions():
-        found, expected = (train(run, device=device).history[-1]["lambda_max"] for device in ("cuda", "cpu"))
+        return within(FLOAT32, "curvature is off the CPU's by", {"LSTM": _column_error(run, "lambda_max")})
+
+
+def _column_error(run: Run, column: str) -> float:
+    """Return the relative difference between a column's last values on the GPU and on the CPU."""
+    found, expected = (train(run, device=device).history[-1][column] for device in ("cuda", "cpu"))
     assert isinstance(found, float)
     assert isinstance(expected, float)
-    return within(FLOAT32, "curvature is off the CPU's by", {"LSTM": abs(found / expected - 1)})
+    return abs(found / expected - 1)
 
 
 def _lstm(shape: tuple[int, ...], classes: int) -> nn.Module:

@@ -90,6 +90,12 @@ def test_the_last_bit_of_one_parameter_counts(monkeypatch, name, status):
     assert (finding.status, finding.found) == (status, "a second run has the same bits, a resumed run has other bits")
 
 
+@pytest.mark.parametrize("name", ["stacked-rates", "optimum", "text-file"])
+def test_a_check_of_a_feature_passes(name):
+    finding = CHECKS[name].function()
+    assert finding.status == "ok", finding.found
+
+
 @pytest.mark.usefixtures("gpu")
 def test_steps_that_were_not_captured_do_not_pass_for_graphs(monkeypatch):
     monkeypatch.setattr("dsgd.ensemble.kernels.cuda_graphs._waits", lambda compute: True)

@@ -157,11 +157,6 @@ class Gpu(TorchDispatchMode):
             return
         if (is_layer(name) or name in PRODUCTS) and any(map(is_misaligned, given)):
             self.misaligned[f"{name} in {_caller()}"] += 1
-        try:
-            check_operation(name, args)
-        except RuntimeError as error:
-            self.error = str(error) if str(error).startswith("CUDA error") else ""
-            raise
         if name in INDEXING:
             if any(one.dtype == torch.bool or not one.is_cuda for one in tensors_in(args[1])):
                 self.wait(name)
@@ -171,6 +166,11 @@ class Gpu(TorchDispatchMode):
         if len(devices := {one.device for one in given if one.is_cuda or one.dim()}) > 1:
             found = sorted(map(str, devices))
             raise RuntimeError(f"Expected all tensors to be on the same device, but {name} found {found}")
+        try:
+            check_operation(name, args)
+        except RuntimeError as error:
+            self.error = str(error) if str(error).startswith("CUDA error") else ""
+            raise
 
     def _adopt(self, tensor: Tensor, index: int) -> None:
         if tensor.layout == torch.strided and (storage := tensor.untyped_storage()) not in self._storages:

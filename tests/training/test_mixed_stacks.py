@@ -219,3 +219,31 @@ def test_any_unfinished_stacks_form_again(points, most, enough, chance):
     left = [stack for stack in stacks if chance.random() < 0.6]
     places = sorted(place for stack in left for place in stack)
     assert sorted(stacking._split({place: points[place] for place in places}, most, enough)) == left
+
+
+@pytest.mark.parametrize("loss", [torch.nn.BCELoss(), torch.nn.functional.binary_cross_entropy])
+def test_a_loss_of_probabilities_lets_one_rate_diverge(loss, tmp_path, recwarn):
+    x = torch.randn(40, 3, generator=torch.Generator().manual_seed(0))
+    run = dsgd.Run(
+        task=(x, (x[:, 0] > 0).long()),
+        model=lambda: torch.nn.Sequential(torch.nn.Linear(3, 1), torch.nn.Sigmoid()),
+        loss=loss,
+        optimizer={"name": "sgd", "weight_decay": 1.0},
+        n=2,
+        batch_size=4,
+        steps=8,
+    )
+    results = dsgd.sweep(run, lr=[0.1, 1e20], out=tmp_path, accepts_divergence=True)
+    assert ["diverged" in rows[-1] for rows in results.values()] == [False, True]
+    assert not [warning for warning in recwarn if "trains apart" in str(warning.message)]
+
+
+def test_a_module_too_large_for_a_stack_is_not_tried(small):
+    class Large(torch.nn.Linear):
+        def __init__(self):
+            super().__init__(1024, 1024)
+
+        def forward(self, x):
+            raise AssertionError("a pass")
+
+    assert packs([small(model=Large, n=2, seed=seed) for seed in (0, 1)]) == [[0], [1]]

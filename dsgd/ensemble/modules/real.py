@@ -47,13 +47,17 @@ def numbers_before_writes(tensors: Mapping[str, Tensor]) -> Iterator[dict[str, T
         yield before
 
 
+class NeedsGpu(RuntimeError):
+    """A trial on the CPU has met a tensor of a GPU."""
+
+
 def refusing_gpu() -> AbstractContextManager[None]:
-    """Raise RuntimeError before an operation uses a GPU's tensor, which a module's CPU copy may reach or create."""
+    """Raise NeedsGpu before an operation uses a GPU's tensor, which a module's CPU copy may reach or create."""
     import torch
 
     def refuse(argument: object) -> None:
         if isinstance(argument, torch.Tensor) and argument.is_cuda:
-            raise RuntimeError("a trial on the CPU would use the GPU")
+            raise NeedsGpu("a trial on the CPU would use the GPU")
 
     return _watching(refuse, only_writes=False)
 

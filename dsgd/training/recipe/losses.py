@@ -149,6 +149,12 @@ class TorchLoss:
         return self._per_example(outputs.flatten(0, -2), y.flatten(0, outputs.dim() - 2)).reshape(outputs.shape[:-1])
 
     def _per_example(self, outputs: Tensor, y: Tensor) -> Tensor:
+        if self.of not in OF_PROBABILITIES:
+            return self._unreduced(outputs, y)
+        # Torch refuses NaN, on a GPU by ending the CUDA context. The second term lets the run diverge like any other.
+        return self._unreduced(outputs.nan_to_num(0.5), y) + 0 * outputs.reshape(len(outputs), -1).sum(dim=-1)
+
+    def _unreduced(self, outputs: Tensor, y: Tensor) -> Tensor:
         if hasattr(self.function, "reduction"):
             each = deepcopy(self.function).to(outputs.device, outputs.dtype)
             each.reduction = "none"

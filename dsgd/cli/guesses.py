@@ -18,7 +18,7 @@ from dsgd.backends import BACKENDS
 from dsgd.cli.info.list import TABLES
 from dsgd.config import BESIDE_RUN, content_of, read
 from dsgd.config.overrides import with_overrides
-from dsgd.config.sweeps import MOST_RUNS, read_sweep
+from dsgd.config.sweeps import read_sweep
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import LONGEST_SENTENCE, ConfigError, cut, one_line
 from dsgd.glossary import Row, closest, rows_for, same_word
@@ -26,6 +26,7 @@ from dsgd.training.provenance.plugins import SETTINGS
 from dsgd.training.run import Run
 from dsgd.training.settings.guesses import Translation, flattened, option_value
 
+LONGEST_RANGE = 1000  # that a suggested command spells out
 TRAINING = ("run", "tune", "equivalence")  # the commands that take a configuration
 KEYS = (*signature(Run).parameters, *BESIDE_RUN)
 SETTING = r"[+~]*[A-Za-z][-\w./]*=.*"
@@ -273,7 +274,7 @@ def _plain_values(value: str) -> str:
     """Write Hydra's `range(3)` and `choice(a,b)` as values between commas."""
     name, _, inside = value.removesuffix(")").partition("(")
     with suppress(ValueError, TypeError, OverflowError):
-        if name == "range" and 0 < len(numbers := range(*map(int, inside.split(",")))) <= MOST_RUNS:
+        if name == "range" and 0 < len(numbers := range(*map(int, inside.split(",")))) <= LONGEST_RANGE:
             return ",".join(map(str, numbers))
     return inside if name == "choice" and inside else value
 

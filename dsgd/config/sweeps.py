@@ -10,16 +10,15 @@ import re
 from collections import Counter
 from dataclasses import dataclass
 from itertools import product
-from math import prod
 from typing import TYPE_CHECKING, Any
 
+from dsgd.storage.run_count import check_run_count
 from dsgd.storage.safe_yaml import read_text
 from dsgd.training.settings.problems import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-MOST_RUNS = 1000
 NOT_SWEPT = ("name", "backend", "checkpoint_every", "on_full_disk", "checkpoint_minutes", "final_state_mb")
 OPENING, CLOSING, QUOTES = "[{", "]}", "'\""
 
@@ -59,10 +58,8 @@ def read_sweep(words: Sequence[str]) -> Sweep:
     """
     parted = {key_of(word): split_values(word.partition("=")[2]) for word in words}
     swept = {key: values for key, values in parted.items() if len(values) > 1}
+    check_run_count({key: len(values) for key, values in swept.items()})
     problems = [problem for key, values in swept.items() for problem in _problems(key, values)]
-    if (count := prod(map(len, swept.values()))) > MOST_RUNS:
-        shape = " x ".join(f"{len(values)} of {key}" for key, values in swept.items())
-        problems.append(f"{shape}: got {count:,} runs; expected at most {MOST_RUNS:,}: sweep fewer values at a time")
     if problems:
         raise ConfigError(*problems)
     return Sweep(tuple(words), swept)
@@ -111,5 +108,6 @@ def _problems(key: str, values: Sequence[str]) -> Iterator[str]:
     except ValueError as error:
         yield str(error)
         return
-    if twice := [value for value, text in zip(values, read, strict=True) if read.count(text) > 1]:
+    counts = Counter(read)
+    if twice := [value for value, text in zip(values, read, strict=True) if counts[text] > 1]:
         yield f"{key}: got {' and '.join(twice)}, which are the same value; expected each value once"

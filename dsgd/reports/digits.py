@@ -25,7 +25,7 @@ class Unit:
 
     def after(self, text: str) -> str:
         """Return the label of an axis or a column with this unit."""
-        return f"{text} ({self.name})" if self.name and text else text
+        return text + f" ({self.name})" if self.name and text else text
 
 
 PLAIN, PERCENT = Unit(), Unit("%", 0.01)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, KnobError
 from dsgd.reports.digits import PLAIN, Unit
 from dsgd.reports.figures import COLOURS, INK, STYLE, Figure, rendered
-from dsgd.reports.math_labels import formulas_in, in_figure, relabelled
+from dsgd.reports.math_labels import formulas_in, has_formula, in_figure, relabelled
 from dsgd.reports.plots import (
     MARKERS,
     MOST_MARKERS,
@@ -246,7 +246,7 @@ def _draw_formulas(drawing: Drawing, formulas: Sequence[str]) -> None:
     from matplotlib.text import Text
 
     for text in drawing.findobj(Text) if formulas else ():
-        if any(formula in text.get_text() for formula in formulas):
+        if has_formula(text.get_text(), formulas):
             text.set_parse_math(True)
 
 
@@ -352,7 +352,7 @@ def _wrap_labels(every: Sequence[Axes], across: int, upright: int, formulas: Seq
     for axes in every:
         # A title breaks only between its settings.
         title = axes.get_title("left")
-        if not any(formula in title for formula in formulas):
+        if not has_formula(title, formulas):
             axes.set_title("\n".join(re.findall(rf"(.{{1,{max(across, 1)}}}|.+?)(?:, |$)", title, re.S)))
         if not axes.yaxis.label.get_parse_math():
             axes.set_ylabel(fill(axes.get_ylabel(), max(upright, 10), break_long_words=False))
@@ -401,8 +401,11 @@ def _remarked(text: str) -> tuple[str, str]:
 def renamed(text: str, labels: Mapping[str, str]) -> str:
     """Return a text for print. A label replaces all of it, the name of a curve, or one setting in that name."""
     name, remark = (text, "") if text in labels else _remarked(text)
-    parts = [name] if name in labels else name.split(", ")
-    return in_figure(", ".join(relabelled(part, labels) for part in parts) + remark, labels)
+    first, *others = [name] if name in labels else name.split(", ")
+    label = relabelled(first, labels)
+    for part in others:
+        label += ", " + relabelled(part, labels)
+    return in_figure(label + remark, labels)
 
 
 def _wide(texts: Sequence[str]) -> float:

@@ -12,7 +12,7 @@ from dsgd.errors import one_line
 from dsgd.reports.csv_cells import csv_text
 from dsgd.reports.display import MOST_ROWS, element, next_html, next_lines
 from dsgd.reports.formatting import Cell, number, plain, without_controls
-from dsgd.reports.math_labels import split_at
+from dsgd.reports.math_labels import pieces_of
 from dsgd.reports.paper import check_ending
 from dsgd.storage.files import write_atomically
 
@@ -104,8 +104,6 @@ class PaperTable:
     """A warning for each seed that a cell names as far from the others."""
     symptoms: Sequence[str] = ()
     """The names of the symptoms in the cells with a dagger."""
-    markup: Sequence[str] = ()
-    """The formulas and citations of the user's labels, which LaTeX gets as they are."""
 
     @property
     def columns(self) -> list[str]:
@@ -130,7 +128,7 @@ class PaperTable:
             return replace(narrow, entries=[[row[i] for i in kept] for row in self.entries]).latex()
         aligned = "".join("r" if numeric else "l" for numeric in self._numeric())
         heads = [line for level in range(len(self.heads[0])) for line in self._latex_head(level)]
-        body = [" & ".join(_in_latex(entry, self.markup) for entry in row) + r" \\" for row in self.entries]
+        body = [" & ".join(_in_latex(entry) for entry in row) + r" \\" for row in self.entries]
         comments = [f"% {one_line(line)}" for note in self._notes("Bold") for line in note.splitlines()]
         parts = [rf"\begin{{tabular}}{{{aligned}}}", r"\toprule", *heads, r"\midrule", *body, r"\bottomrule"]
         footnotes = []
@@ -241,10 +239,10 @@ class PaperTable:
 
     def _latex_head(self, level: int) -> list[str]:
         if level == len(self.heads[0]) - 1:
-            return [" & ".join(_label_in_latex(text, self.markup) for text, _ in self._spans(level)) + r" \\"]
+            return [" & ".join(_label_in_latex(text) for text, _ in self._spans(level)) + r" \\"]
         cells, rules, first = [], [], 1
         for text, count in self._spans(level):
-            label = _label_in_latex(text, self.markup)
+            label = _label_in_latex(text)
             cells += [rf"\multicolumn{{{count}}}{{c}}{{{label}}}"] if text else [""] * count
             rules += [rf"\cmidrule(lr){{{first}-{first + count - 1}}}"] if text else []
             first += count
@@ -272,16 +270,16 @@ def _warning_in_csv(entry: Entry) -> str:
     return "not judged" if entry.unjudged else ""
 
 
-def _label_in_latex(text: str, markup: Sequence[str]) -> str:
-    """Return LaTeX that prints a text as it is, apart from these formulas and citations."""
-    pieces = split_at(markup, text)
+def _label_in_latex(text: str) -> str:
+    """Return LaTeX that prints a text as it is, apart from the formulas and citations of labels."""
+    pieces = pieces_of(text)
     # `escaped` strips the spaces beside the markup.
     pieces[::2] = [" " * piece.startswith(" ") + escaped(piece) + " " * piece.endswith(" ") for piece in pieces[::2]]
     return " ".join("".join(pieces).split())
 
 
-def _in_latex(entry: Entry, markup: Sequence[str]) -> str:
-    text = _label_in_latex(entry.text, markup)
+def _in_latex(entry: Entry) -> str:
+    text = _label_in_latex(entry.text)
     if entry.mean is not None:
         text = re.sub(r"^(\(?)-", r"\1$-$", text)
         text = re.sub(r"e\+?(-?)0*(\d+)$", r"$\\times 10^{\1\2}$", text)

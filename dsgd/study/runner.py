@@ -33,6 +33,7 @@ from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import json_in, remove_stale, write_atomically
+from dsgd.storage.run_count import check_run_count
 from dsgd.storage.run_state import state_of
 from dsgd.study import portable
 from dsgd.study.analysis.results import Key, Results
@@ -208,6 +209,7 @@ class StudyJob:
         settings = replace(settings, **changes)
         if settings.seeds < 1:
             raise bad_value("seeds", settings.seeds, "at least 1")
+        check_run_count({"seeds": settings.seeds})
         return cls(study, preset, settings, words if words or not changes else None, download=download)
 
     def command(self, where: Sequence[str], folder: Path) -> list[str]:

@@ -54,6 +54,8 @@ def test_each_format_gives_the_texts_windows(name, content, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
+        ("a.txt.gz", b"\x1f\x8b\x08", "a .gz file.*unpack it"),
+        ("tokens.npy", b"\x93NUMPY", "a .npy file.*tofile"),
         ("latin.txt", TEXT.encode("latin-1"), "not UTF-8 .it may be Latin-1"),
         ("unmarked.txt", b"a\0b\0" * 100, "NUL characters"),
         ("short.txt", TEXT[:80].encode(), "80 characters; expected more than 80"),

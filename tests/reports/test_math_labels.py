@@ -45,6 +45,23 @@ def test_a_formula_that_cannot_be_drawn_is_named(label, wanted):
         RESULTS.plot("loss", labels={"ours": label}, math=True)
 
 
+def test_a_name_that_spells_the_formula_of_a_label_stays_text():
+    names = ["ours", "$a$", r"b \cite{c}"]
+    results = Results({Key(run=name): [{"step": t, "loss": t} for t in (0, 1)] for name in names})
+    options = {"labels": {"ours": r"$a$ \cite{c}", "loss": "$a$"}, "math": True}
+    table = results.tabulate("loss", rows="run", **options)
+    assert body(table) == [r"$a$ \cite{c}", r"\$a\$", r"b \textbackslash{}cite\{c\}"]
+    assert r"run & $a$ \\" in table.latex()
+    texts = {text.get_text(): text.get_parse_math() for text in results.plot("loss", **options).findobj(Text)}
+    assert (texts["$a$"], texts[r"\$a\$"], texts[names[2]]) == (True, True, False)
+
+
+def test_a_formula_stays_one_before_a_unit():
+    results = Results({Key(run="ours"): [{"step": 1, "test_accuracy_mean_model": 0.5}]})
+    table = results.tabulate("test_accuracy", labels={"test accuracy": "$A$"}, percent=True, math=True)
+    assert r"$A$ (\%)" in table.latex()
+
+
 def test_an_escaped_dollar_sign_starts_no_formula():
     table = RESULTS.tabulate("loss", rows="run", labels={"gt": r"\$5 & \$6 of $x$"}, math=True)
     assert r"\$5 \& \$6 of $x$ & " in table.latex()

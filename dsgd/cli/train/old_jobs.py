@@ -40,7 +40,7 @@ def old_job(words: Sequence[str], folder: Path, request: Request) -> tuple[Job[A
         )
     settings = read_settings(arguments, options["model"], options["data"], options["loss"], recorded=request.configs)
     execution, _ = with_overrides(execution | settings.content, settings.sweep.fixed())
-    points, skipped = sweep.points_of(settings, options["skip_unsupported"])
+    points, skipped = sweep.points_of(settings, options["skip_unsupported"], is_stored=True)
     for index, point in enumerate(points):
         run = with_defaults(point.config.run, {}, [entry.config for entry in request.entries])
         points[index] = replace(point, config=replace(point.config, run=run))

@@ -38,6 +38,7 @@ from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob, Swept
+from dsgd.training.validation.graph_sizes import check_graph_sizes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -80,11 +81,16 @@ class Point:
 
 
 def points_of(
-    settings: TypedSettings, skip_unsupported: bool | None, choices: Iterable[Choice] | None = None
+    settings: TypedSettings,
+    skip_unsupported: bool | None,
+    choices: Iterable[Choice] | None = None,
+    *,
+    is_stored: bool = False,
 ) -> tuple[list[Point], list[dict[str, Any]]]:
     """Return the combinations to train, and the table's rows for those that are skipped; None has no such option.
 
-    `choices` replace those of the sweep. They may lack swept settings, which are then left out.
+    `choices` replace those of the sweep. They may lack swept settings, which are then left out. A command that
+    `is_stored` in a folder continues with the sizes of its graphs.
 
     Raises:
         ConfigError: A combination is invalid and cannot be skipped, or two are the same run.
@@ -113,6 +119,8 @@ def points_of(
             lines[-1] = lines[-1].reworded(f"{lines[-1]}; --skip-unsupported trains the other runs")
         raise ConfigError(*lines) from cause
     _refuse_equal(points)
+    if not is_stored:
+        check_graph_sizes([point.config.run for point in points], settings.sweep.swept)
     output.say(*(f"skipped {row['label']}: {row['error']}" for row in skipped))
     return points, skipped
 

@@ -58,6 +58,9 @@ class LeastSquares(Generated):
             raise bad_value("condition", self.condition, "it only with hessians=random")
 
     def for_run(self, n: int, seed: int) -> Self:
+        if n * self.dimension**2 > MOST_NUMBERS:
+            knob, value = ("n", n) if n > self.dimension**2 else ("task.dimension", self.dimension)
+            raise bad_value(knob, value, f"less: n * task.dimension^2 may be at most {MOST_NUMBERS:,} in least_squares")
         problem = super().for_run(n, seed)
         vars(problem)["_n"] = n
         return problem
@@ -69,8 +72,6 @@ class LeastSquares(Generated):
 
     def generate(self) -> DataSet:
         n, d = self._n, self.dimension
-        if n * d * d > MOST_NUMBERS:
-            raise bad_value("dimension", d, f"at most {math.isqrt(MOST_NUMBERS // n)} for {n} nodes")
         if self.zeta and n == 1:
             raise bad_value("zeta", self.zeta, "0 for a single node; algorithm=centralized keeps the n nodes' problem")
         a = self._matrices()

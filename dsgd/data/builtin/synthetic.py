@@ -52,8 +52,9 @@ class Synthetic(Generated):
         if self.labels == "classes" and self.noise > 1:
             raise bad_value("noise", self.noise, "a probability in [0, 1] with labels=classes")
         if (self.train_size + TEST_SIZE) * self.dimension > MOST_NUMBERS:
-            most = MOST_NUMBERS // (self.train_size + TEST_SIZE)
-            raise bad_value("dimension", self.dimension, f"at most {most} for train_size={self.train_size}")
+            larger = "train_size" if self.train_size > self.dimension else "dimension"
+            wanted = f"less: (train_size + {TEST_SIZE}) * dimension may be at most {MOST_NUMBERS:,}"
+            raise bad_value(larger, getattr(self, larger), wanted)
 
     @property
     def alike(self) -> Synthetic:

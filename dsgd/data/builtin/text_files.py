@@ -22,6 +22,8 @@ from dsgd.ensemble.resources import host_memory
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.texts import encoding_of
 
+OTHER_ENDINGS = {".npy": 'write the tokens by array.astype("uint16").tofile("tokens.bin")'}
+OTHER_ENDINGS |= dict.fromkeys((".gz", ".bz2", ".xz", ".zst", ".zip"), "unpack it first")
 SHARD_MAGIC, SHARD_HEADER = 20240520, 1024  # a shard's first int32, and the bytes before its tokens
 CHUNK = 2**22  # characters that are decoded at once
 CODE_POINTS = 0x110000
@@ -176,6 +178,8 @@ def _count_characters(key: str, path: Path) -> Integers:
     """Return the number of times that each code point occurs in a text."""
     counts = np.zeros(CODE_POINTS, np.int64)
     wanted = "text saved as UTF-8, or uint16 tokens in a .bin file"
+    if remedy := OTHER_ENDINGS.get(path.suffix.lower()):
+        raise KnobError(key, f"got {path}, a {path.suffix} file; expected {wanted}: {remedy}")
     try:
         for chunk in _chunks(path):
             counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)

@@ -12,7 +12,7 @@ from dsgd.diagnosis import UNJUDGED, Symptom, count_symptoms, with_unjudged
 from dsgd.errors import bad_value
 from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
-from dsgd.reports.math_labels import markup_in, relabelled
+from dsgd.reports.math_labels import relabelled
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
@@ -212,7 +212,6 @@ def table(
         constant=_constant_columns(grid, layout),
         far_seeds=far_seeds,
         symptoms=[*dict.fromkeys(symptom.name for symptom in chain(*run_symptoms) if symptom != UNJUDGED)],
-        markup=markup_in(layout.labels),
     )
 
 
@@ -338,7 +337,10 @@ def _cost_blocks(
         blocks.append((goal, reached_entries(cells, target)))
         for one in (one for one in costs if one.target == target):
             unit, entries = cost_entries(medians(cells, one), one.quantity.unit == "bytes", bool(layout.spread), among)
-            blocks.append((unit.after(layout.label(one.name) + f" to {goal}" * (len(goals) > 1)), entries))
+            name = layout.label(one.name)
+            if len(goals) > 1:
+                name += " to " + goal
+            blocks.append((unit.after(name), entries))
     return blocks
 
 

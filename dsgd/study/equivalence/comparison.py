@@ -26,8 +26,7 @@ from dsgd.study.equivalence.findings import (
     seed_values,
     value_of,
 )
-from dsgd.study.equivalence.plan import MOST_SEEDS
-from dsgd.study.equivalence.power import Region, chance_to_decide, seeds_to_decide
+from dsgd.study.equivalence.power import MOST_SEEDS, Region, chance_to_decide, seeds_to_decide
 
 ACCURACY_MARGIN = 0.01  # two models are about equally accurate within it
 LOSS_MARGIN = 0.02  # the same for test losses, as a fraction of the centralized model's

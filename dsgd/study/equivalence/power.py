@@ -14,11 +14,11 @@ from statistics import fmean, variance
 import numpy as np
 
 from dsgd.statistics import FEW_SEEDS
-from dsgd.study.equivalence.plan import MOST_SEEDS
 
 Region = tuple[float, float]
 
 POWER = 0.8
+MOST_SEEDS = 1000  # that dsgd advises
 ROUND_NUMBERS = (FEW_SEEDS, 10, 15, 20, 30, 50, 100, 200, 500, MOST_SEEDS)
 FEASIBLE = 100  # seeds; someone who has trained many may train up to five times as many
 QUANTILES = (np.arange(64) + 0.5) / 64  # the nodes of the averages

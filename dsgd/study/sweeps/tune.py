@@ -5,12 +5,14 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
+from dsgd.storage.run_count import check_run_count, length_of
 from dsgd.study.analysis.keys import RUN
 from dsgd.study.analysis.names import Named, taking_names
 from dsgd.study.analysis.results import Key, grid
@@ -142,6 +144,7 @@ def tune(
         for name in names:
             if name not in given:
                 raise bad_value("search", name, f"the name of the argument with the values to try; {_given(given)}")
+        check_run_count({name: length_of(some) for name, some in given.items()})
         searched = Search.of(names)
         tried = {name: checked_values(name, given.pop(name)) for name in searched.names}
         build, values = taking_names(make, given)
@@ -157,6 +160,7 @@ def tune(
             by = [RUN, *by]
     arms = _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
+    check_run_count({name: length_of(some) for name, some in (others | dict(confirm_on or {})).items()})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
         raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
     if by is EACH:
@@ -250,6 +254,8 @@ def _grids(
             for value in values:  # an error names the known keys, or the allowed values
                 make(**dict(arms[0].settings), **pooled[0], **unset | {name: value})
             raise KnobError(name, SAME_RUN)
+    trials = sum(prod(map(len, tried_by_arm.values())) for tried_by_arm in own.values())
+    check_run_count({" and ".join(tried): trials} | {name: len(values) for name, values in others.items()})
     return {line: values for arm in arms for line, values in search.lines(arm, own[arm]).items()}
 
 

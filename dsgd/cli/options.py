@@ -105,7 +105,7 @@ def read_settings(
         content = dict(*recorded.values()) if recorded else content_of(config_file(Path(file)))
     if has_code:
         words = with_code(content, words, model, data, loss)
-    return TypedSettings([*words, *more], file, content)
+    return TypedSettings([*words, *more], file, content, keeps_unnamed=recorded is None)
 
 
 @contextmanager

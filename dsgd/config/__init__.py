@@ -5,15 +5,16 @@ Names become objects here and nowhere else, by lookup in tables. A configuration
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import fields
+from collections.abc import Callable, Mapping
+from dataclasses import fields, is_dataclass
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends import BACKENDS, Backend
 from dsgd.config.checks import check_run
-from dsgd.config.overrides import of_replaced_components, with_overrides
+from dsgd.config.overrides import with_overrides
 from dsgd.config.plugins import Unloaded, check_plugins
 from dsgd.config.runtime_env import refuse_stored, with_typed
 from dsgd.config.short_forms import SHORT_KEYS, spelled_out
@@ -26,14 +27,15 @@ from dsgd.storage.inputs import is_run
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.training.run import Run
+from dsgd.training.settings.changed_run import COMPONENTS, changed_arguments
+from dsgd.training.settings.changed_topology import states_n
 from dsgd.training.settings.choices import settings_with
-from dsgd.training.settings.lost_values import states_n, warn_of_overrides
 from dsgd.training.settings.named_settings import NAMED, named_paths
-from dsgd.training.settings.parameters import with_preset_components
+from dsgd.training.settings.parameters import with_preset_components, without
 from dsgd.training.settings.parts import Read, knob_readers, part, plain
 from dsgd.training.settings.problems import ConfigError, attempted, choice, collected, refuse, refused, shown
 from dsgd.training.settings.registry import PARTS
-from dsgd.training.settings.task_defaults import with_task_defaults
+from dsgd.training.settings.task_defaults import task_defaults, with_task_defaults
 from dsgd.training.settings.user_objects import plain_containers
 from dsgd.training.task import TASKS
 
@@ -43,13 +45,16 @@ if TYPE_CHECKING:
 __all__ = ["Config", "ConfigError", "changes", "content_of", "load", "load_config", "parse", "read"]
 __all__ += ["resolved"]
 
+CHANGED_IN_PARTS = {*COMPONENTS, "task", "topology", "learning_rate"}  # an override replaces any other setting
+
 
 def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: Sequence[str] = ()) -> Run:
     """Read a run from a configuration file.
 
     Args:
         path: A YAML file, or the same content as a mapping. Without it, `overrides` describe the whole run.
-        overrides: Changes such as "n=8" and "gradient.rho=0.1", in the syntax of the command line.
+        overrides: Changes such as "n=8" and "gradient.rho=0.1", in the syntax of the command line. They keep what they
+            do not name, as `Run.with_settings` does.
 
     Returns:
         The run, for `dsgd.train`. Its graph, data and files have been checked.
@@ -78,17 +83,43 @@ def load(path: str | Path | Mapping[str, Any] | None, overrides: Sequence[str] =
     """Read a configuration from a file, a mapping or overrides alone, and check its graph, data and files."""
     file = Path(path) if isinstance(path, str | Path) else None
     content = plain_containers(path) if isinstance(path, Mapping) else content_of(file) if file else {}
-    given, problems = with_overrides(content, overrides)
+    given, problems = _overridden(content, overrides)
     stem = file.stem if file else None
     values, more = attempted({"config": lambda: read(given, stem)})
-    if unused := of_replaced_components(overrides, more):
-        return load(path, [override for override in overrides if override not in unused])
     if problems or more:
         raise ConfigError(*problems, *more)
     config: Config = values["config"]
-    warn_of_overrides(content, given, config.run)
     check_run(config.run)
     return config
+
+
+def _overridden(content: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
+    """Return the content with the overrides, and their problems. Its components change as by `with_settings`.
+
+    A component that is invalid without the overrides cannot be built first, so it is only merged with them.
+    """
+    merged, problems = with_overrides(content, overrides)
+    given, conflicts = spelled_out(merged)
+    if problems or conflicts:
+        return merged, problems
+    named, _ = spelled_out(with_overrides({}, overrides)[0])
+    if "task" in named and "model" in content:
+        named.setdefault("model", {})  # without a name, it is the default model of the file's task
+    original, _ = spelled_out(with_task_defaults(content))
+    if task_defaults(given.get("task")) != task_defaults(content.get("task")):
+        original = without(original, *task_defaults(content.get("task")).keys() - content.keys())
+
+    changed = {name: original[name] for name in named if name in original and name in CHANGED_IN_PARTS}
+    components, _ = attempted(_readers(changed))
+    for name, component in components.items():
+        try:
+            given[name] = changed_arguments(SimpleNamespace(**{name: component}), {name: named[name]})[name]
+        except ValueError as error:
+            given[name] = original[name]
+            problems += refused(error, "").problems
+    if isinstance(given.get("topology"), Mapping) and not states_n(content) and not states_n(named):
+        given["topology"] = without(given["topology"], "n")  # the run's clients may set it
+    return given, problems
 
 
 def parse(given: Mapping[str, Any]) -> Run:
@@ -130,8 +161,6 @@ def changes(settings: Any, overrides: Sequence[str]) -> dict[str, Any]:
 def backend_and_keeping(content: Mapping[str, Any], overrides: Sequence[str]) -> tuple[Backend, Keeping]:
     given, problems = with_overrides(content, overrides)
     values, more = attempted({"backend": lambda: _backend(given), "keeping": lambda: _keeping(given)})
-    if unused := of_replaced_components(overrides, more):
-        return backend_and_keeping(content, [override for override in overrides if override not in unused])
     if problems or more:
         raise ConfigError(*problems, *more)
     return values["backend"], values["keeping"]
@@ -187,11 +216,18 @@ def _amount(kind: type, given: Any, path: str) -> Any:
     return amount
 
 
-def _run(given: Mapping[str, Any]) -> Run:
-    given, conflicts = spelled_out(with_task_defaults(given))
-    readers: dict[str, Read] = {name: partial(choice, words) for name, words in settings_with(Run, "choices").items()}
-    readers |= settings_with(Run, "read")
-    values, problems = attempted(knob_readers(Run, given, "", readers, (), (*SHORT_KEYS, *BESIDE_RUN)))
+def _readers(given: Mapping[str, Any]) -> dict[str, Callable[[], Any]]:
+    """Return the function that reads each setting of a run, or raises its ConfigError."""
+    special: dict[str, Read] = {name: partial(choice, words) for name, words in settings_with(Run, "choices").items()}
+    special |= settings_with(Run, "read")
+    return knob_readers(Run, given, "", special, (), (*SHORT_KEYS, *BESIDE_RUN))
+
+
+def _run(typed: Mapping[str, Any]) -> Run:
+    given, conflicts = spelled_out(with_task_defaults(typed))
+    built = {name: value for name, value in given.items() if name in CHANGED_IN_PARTS and is_dataclass(type(value))}
+    values, problems = attempted(_readers(without(given, *built)))
+    values |= built
     problems += conflicts
     if "task" not in given:
         problems.append(f"task: missing; expected one of {', '.join(TASKS)}")
@@ -200,7 +236,8 @@ def _run(given: Mapping[str, Any]) -> Run:
     problems += _refusals(values)
     if problems:
         raise ConfigError(*problems)
-    run = Run(**values)
+    # `Run` fills in the task's defaults itself, so that they follow a later change of the task.
+    run = Run(**without(values, *task_defaults(typed.get("task")).keys() - typed.keys()))
     vars(run)[NAMED] = named_paths(given)
     return run
 

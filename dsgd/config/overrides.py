@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Mapping, Sequence
 from itertools import permutations
 from typing import Any
 
 from dsgd.config.short_forms import yielding_to
 from dsgd.config.sweeps import key_of
-from dsgd.errors import InputError, UnknownKey, cut, one_line
+from dsgd.errors import InputError
 from dsgd.storage.safe_yaml import MAX_DEPTH, read_text
-from dsgd.training.settings.changed_topology import overridden_topology
+from dsgd.training.settings.changed_run import OUTLASTING
 from dsgd.training.settings.dotted_keys import BARE as BARE
 from dsgd.training.settings.dotted_keys import mapping_at, with_value
 from dsgd.training.settings.length import ALTERNATIVES
+from dsgd.training.settings.parameters import as_mapping
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
-    """Apply all valid overrides; return the configuration and a sentence for each invalid one.
+    """Merge all valid overrides into plain values; return these and a sentence for each invalid override.
 
     Their order matters only if they set a key twice: then the later value counts.
     """
@@ -29,29 +29,7 @@ def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple
         for key, rival in permutations(lengths, 2):
             if key in overridden and rival not in overridden and result.get(key) is not None:
                 result.pop(rival, None)
-    if "topology" in result and "topology" not in overridden:
-        try:
-            result["topology"] = overridden_topology(config.get("topology"), result["topology"])
-        except ValueError as error:
-            result["topology"] = config["topology"]
-            problems.append(str(error))
     return result, problems
-
-
-def of_replaced_components(overrides: Sequence[str], problems: Sequence[str]) -> list[str]:
-    """Return the parameters that a later override's component does not have, each with a warning.
-
-    Scripts put common settings first, as in `gradient.rho=0.1 gradient=plain`.
-    """
-    unknown = tuple(f"{problem.key}." for problem in problems if isinstance(problem, UnknownKey))
-    unused = []
-    for index, override in enumerate(overrides):
-        key = key_of(override)
-        outer = [later for later in overrides[index + 1 :] if key.startswith(f"{key_of(later)}.")]
-        if outer and f"{key}.".startswith(unknown):
-            warnings.warn(cut(one_line(f"{key} has no effect, since {outer[-1]} has no such parameter")), stacklevel=1)
-            unused.append(override)
-    return unused
 
 
 def _rank(override: str) -> list[bool]:
@@ -60,20 +38,13 @@ def _rank(override: str) -> list[bool]:
 
 
 def _without_replaced(overrides: Sequence[str]) -> list[str]:
-    """Drop each parameter that a later value of its component sets again, or whose component is chosen again."""
+    """Drop each parameter that a later value of its component sets again."""
     kept: list[str] = []
     for override in overrides:
-        outer = key_of(override)
-        is_chosen = False
-        for earlier in [*kept]:
-            key = key_of(earlier)
-            is_chosen |= key in (outer, f"{outer}.name")
-            if key.startswith(f"{outer}.") and (is_chosen or _sets(override, key)):
-                kept.remove(earlier)
+        inner = [earlier for earlier in kept if key_of(earlier).startswith(f"{key_of(override)}.")]
+        replaced = [earlier for earlier in inner if _sets(override, key_of(earlier))]
+        kept = [earlier for earlier in kept if earlier not in replaced]
         kept.append(override)
-    for key in sorted({*map(key_of, overrides)} - {*map(key_of, kept)}):
-        sentence = f"{key} has no effect, since a later override sets it or its component a second time"
-        warnings.warn(cut(one_line(sentence)), stacklevel=1)
     return kept
 
 
@@ -109,4 +80,22 @@ def with_override(config: Mapping[str, Any], override: str) -> dict[str, Any]:
     if not equals or not all(keys) or len(keys) > MAX_DEPTH:
         quotes = "" if equals else ", in quotes if it has spaces"
         raise InputError(f"got {override[:100]!r}; expected path.to.key=value{quotes}")
-    return with_value(config, keys, read_text(text, path, path))
+    old: Any = config
+    for key in keys:
+        old = old.get(key) if isinstance(old, Mapping) else None
+    return with_value(config, keys, _merged(old, read_text(text, path, path), ".".join(keys)))
+
+
+def _merged(old: Any, new: Any, path: str) -> Any:
+    """Return the new value with the other keys of the old one. Another name drops the old name's parameters."""
+    if not (isinstance(old, str | Mapping) and isinstance(new, str | Mapping)):
+        return new
+    if isinstance(old, str) and isinstance(new, str):
+        return new
+    bare = BARE.get(path, "name")
+    kept, changes = as_mapping(old, bare), as_mapping(new, bare)
+    has_other_name = bare == "name" and bare in kept and changes.get(bare, kept[bare]) != kept[bare]
+    if has_other_name:
+        kept = {key: value for key, value in kept.items() if key in OUTLASTING.get(path, ())}
+    merged = kept | {key: _merged(kept.get(key), value, f"{path}.{key}") for key, value in changes.items()}
+    return new if merged == changes else merged

@@ -1,24 +1,32 @@
 """The settings of a command line as a value, which later edits of its configuration file do not change."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from dsgd.config import Config, load
-from dsgd.config.sweeps import Sweep, read_sweep
+from dsgd.config import Config, ConfigError, load
+from dsgd.config.overrides import with_overrides
+from dsgd.config.sweeps import Sweep, key_of, read_sweep
+from dsgd.errors import UnknownKey
 from dsgd.storage.run_folder import name_like
 from dsgd.training.run import Run
+from dsgd.training.settings.changed_topology import overridden_topology
+from dsgd.training.settings.parameters import without
 
 
 @dataclass(frozen=True)
 class TypedSettings:
-    """Overrides, which may have several values, and the name and contents of the file that they change, if any."""
+    """Overrides, which may have several values, and the name and contents of the file that they change, if any.
+
+    A stored job without `keeps_unnamed` had overrides that replaced whole components, and it goes on like that.
+    """
 
     words: list[str]
     file: str
     content: dict[str, Any]
+    keeps_unnamed: bool = False
 
     @cached_property
     def sweep(self) -> Sweep:
@@ -27,8 +35,36 @@ class TypedSettings:
     def config(self, choice: Mapping[str, Any]) -> Config:
         """Return the configuration with these values, as text, for the swept settings."""
         name = {"name": name_like(Path(self.file).stem)} if self.file else {}
-        return load(name | self.content, self.sweep.overrides(choice))
+        return self._load(name | self.content, self.sweep.overrides(choice))
 
     def __call__(self, **choice: Any) -> Run:
         """Return the run for a tuning's values, among which is always a seed."""
-        return load(self.content, [*self.sweep.overrides(choice), f"seed={choice['seed']}"]).run
+        return self._load(self.content, [*self.sweep.overrides(choice), f"seed={choice['seed']}"]).run
+
+    def _load(self, content: Mapping[str, Any], overrides: Sequence[str]) -> Config:
+        return load(content, overrides) if self.keeps_unnamed else _load_replacing(content, overrides)
+
+
+def _load_replacing(content: Mapping[str, Any], overrides: Sequence[str]) -> Config:
+    """Read a stored job's configuration, in which overrides replace values, and unknown parameters are left out."""
+    kept, keys = content, [*map(key_of, overrides)]
+    for key in keys:
+        kept = _without_key(kept, key)
+    given, _ = with_overrides(kept, overrides)
+    if "topology" in given and "topology" not in keys:
+        given["topology"] = overridden_topology(content.get("topology"), given["topology"])
+    try:
+        return load(given)
+    except ConfigError as error:
+        unknown = tuple(f"{problem.key}." for problem in error.problems if isinstance(problem, UnknownKey))
+        known = [override for override in overrides if not f"{key_of(override)}.".startswith(unknown)]
+        if len(known) == len(overrides):
+            raise
+        return _load_replacing(content, known)
+
+
+def _without_key(node: Mapping[str, Any], path: str) -> Mapping[str, Any]:
+    key, _, rest = path.partition(".")
+    if not rest:
+        return without(node, key)
+    return {**node, key: _without_key(node[key], rest)} if isinstance(node.get(key), Mapping) else node

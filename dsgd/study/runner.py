@@ -15,6 +15,7 @@ Before it, `more_runs(settings, results)` is called until it returns no run; it 
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import sys
@@ -227,7 +228,7 @@ class StudyJob:
         own = next((plugin.file for plugin in plugins.carried() if plugin.name == self.study.__name__), "")
         name = own or (study_name(self.study) if study_name(self.study) in study_files() else "")
         description = {"study": name, "preset": self.preset, "seed": self.settings.seed, "words": self.words}
-        return description | {"keeps_components": True}
+        return description | {"keeps_components": True, "keeps_unnamed": True}
 
     @classmethod
     def restore(cls, description: Mapping[str, Any]) -> StudyJob | None:
@@ -237,8 +238,9 @@ class StudyJob:
         if study is None or description["words"] is None:
             return None
         words = description["words"]
-        if not description.get("keeps_components"):
-            words = [*words, *_default_components(settings_of(study, description["preset"])[1], words)]
+        if not description.get("keeps_unnamed"):
+            settings = settings_of(study, description["preset"])[1]
+            words = [*words, *_whole_components(settings, words, bool(description.get("keeps_components")))]
         return cls.of(study, description["preset"], description["seed"], words)
 
     def conduct(self, trainer: Trainer) -> dict[str, Any]:
@@ -252,19 +254,23 @@ class StudyJob:
             portable.pack(folder)
 
 
-def _default_components(settings: Any, words: Sequence[str]) -> list[str]:
-    """Return words that name the fields' defaults, which a job without `keeps_components` has left unnamed."""
+def _whole_components(settings: Any, words: Sequence[str], keeps_components: bool) -> list[str]:
+    """Return words that spell out the components which a job without `keeps_unnamed` took in place of the preset's."""
     from dsgd.config.overrides import with_overrides
-    from dsgd.training.settings.parts import default_of
+    from dsgd.training.settings.description import describe
+    from dsgd.training.settings.parts import reader, type_hints
     from dsgd.training.settings.registry import PARTS
 
     overrides, _ = with_overrides({}, words)
-    names = []
+    spelled = []
     for field in fields(settings):
-        value, default = overrides.get(field.name), type(default_of(field))
-        if isinstance(value, Mapping) and "name" not in value and default in PARTS:
-            names.append(f"{field.name}.name={PARTS[default]}")
-    return names
+        value, of_preset = overrides.get(field.name), getattr(settings, field.name)
+        changes_preset = keeps_components and isinstance(value, Mapping) and "name" not in value
+        if value is None or changes_preset or type(of_preset) not in PARTS:
+            continue
+        component = reader(type_hints(type(settings))[field.name], field)(value, field.name)
+        spelled.append(f"{field.name}={json.dumps(describe(component))}")
+    return spelled
 
 
 def _in_two_looks(job: StudyJob, trainer: Trainer) -> dict[str, Any]:

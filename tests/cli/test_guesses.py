@@ -191,11 +191,6 @@ def test_no_words_break_the_correction():
         assert not any(line.startswith("Did you mean") for line in lines[1:])
 
 
-def test_a_parameter_of_a_replaced_component_is_not_lost_silently():
-    with pytest.warns(UserWarning, match="task.partition has no effect, since a later override"):
-        dsgd.load_config(None, ["task=digits", "task.partition=dirichlet", "task=digits"])
-
-
 def test_an_unknown_metric_is_not_suggested():
     with pytest.raises(dsgd.UserError, match="got 'eigengap'") as refused:
         dsgd.train(n=3, steps=1).measure("eigengap")

@@ -27,12 +27,11 @@ def test_every_order_gives_the_same_run(words):
     assert len({repr(read(order)) for order in permutations(words.split())}) == 1
 
 
-@pytest.mark.filterwarnings("ignore:.*has no effect")
 @pytest.mark.parametrize(
     "words",
     [
         ["n=4", "n=5"],
-        ["gradient=sam", "gradient.rho=0.3", "gradient=plain"],
+        ["gradient={name: sam, rho: 0.3}", "gradient=plain"],
         ["gradient.name=sam", "gradient=usam"],
         ["topology.graph=complete", "topology=star"],
         ["gradient.rho=0.3", "gradient={name: sam, rho: 0.2}"],
@@ -43,14 +42,19 @@ def test_the_later_value_of_a_key_counts(words):
 
 
 @pytest.mark.slow
-def test_a_sweep_keeps_parameters_and_a_resume_replaces_the_backend(dsgd_command):
+def test_a_sweep_keeps_parameters_and_so_does_a_resume_on_the_same_backend(dsgd_command):
     words = "run gradient.rho=0.3 gradient=sam,usam task=digits n=3 steps=1 backend.device=cpu --out out"
     assert dsgd_command(*words.split())[0] == 0
     assert dsgd_command("resume", "out", "steps=2", "backend=local")[0] == 0
     assert [run.entry.config["gradient"]["rho"] for run in current("out")] == [0.3, 0.3]
-    assert "backend.device" not in current("out")[0].request.command
+    assert "backend.device=cpu" in current("out")[0].request.command
 
 
-def test_an_earlier_parameter_that_the_component_lacks_stays_a_warning():
-    with pytest.warns(UserWarning, match="gradient.rho has no effect"):
-        assert dsgd.load_config(None, ["task=digits", "gradient.rho=0.1", "gradient=plain"]) == dsgd.Run()
+def test_an_earlier_parameter_that_the_component_lacks_is_an_error():
+    with pytest.raises(dsgd.UserError, match=r"^gradient\.rho: "):
+        read(["gradient.rho=0.1", "gradient=plain"])
+
+
+def test_a_component_that_is_chosen_again_keeps_the_other_overrides():
+    run = read(["topology=ring", "topology.n=9", "task.partition=by_label", "topology=torus", "task=digits"])
+    assert run == dsgd.Run({"name": "digits", "partition": "by_label"}, topology="torus", n=9)

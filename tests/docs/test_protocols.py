@@ -1,7 +1,6 @@
 """The command of docs/guides/protocols.md and the gallery's files train at toy size, on data from a local server."""
 
 import shlex
-import warnings
 from pathlib import Path
 
 import pytest
@@ -49,19 +48,3 @@ def test_an_example_file_trains(archive_server, file):
     if run.rounds:
         baseline = dsgd.train(run, algorithm="centralized").history[-1]
         assert (baseline["step"], baseline["lr"], baseline["consensus_distance"]) == (last["step"], last["lr"], 0)
-
-
-@pytest.mark.parametrize(
-    ("word", "lost"),
-    [
-        ("topology=random_pull", ["topology.schedule.neighbours"]),
-        ("task.partition=balanced_dirichlet", ["task.partition.alpha"]),
-        ("task.partition.name=dirichlet", []),
-        ("topology={schedule: {name: random_pull, neighbours: 3}}", []),
-        ("topology=ring", []),
-    ],
-)
-def test_an_override_names_the_parameters_that_it_resets(word, lost):
-    with warnings.catch_warnings(record=True, action="always") as said:
-        dsgd.load_config(FILES / "dfedsam.yaml", ["task.name=digits", "model=linear", "n=11", "batch_size=8", word])
-    assert [str(one.message).partition(":")[0] for one in said if "reset it" in str(one.message)] == lost

@@ -22,7 +22,7 @@ LONGEST_LINE = 500
 MOST_LINES = 40
 ADVICE = r"twins: got |gradient: |algorithm: got d2 with a W|.* has no effect, since "
 ADVICE += r"|\w+: the run ends inside a communication round|topology\.weights: .*W is only row-stochastic"
-ADVICE += r"|optimizer_state: got reset with rounds of one step|n: an override has reset it"
+ADVICE += r"|optimizer_state: got reset with rounds of one step"
 MOST_HASHED = 2**24  # bytes of a file
 MOST_SECONDS = 120.0  # of this process's time on a processor; a command that has not ended then hangs
 

@@ -78,7 +78,18 @@ def test_a_parameter_changes_the_component_of_the_preset(preset, key, value, exp
     study = SimpleNamespace(presets={"paper": Preset(data=preset)})
     assert StudyJob.of(study, None, None, [f"{key}={value}"]).settings.data == expected
     assert StudyJob.of(study, None, None, [], {key: value}).settings.data == expected
-    assert StudyJob.of(study, None, None, ["data=digits", "data.test_size=9"]).settings.data == Digits(test_size=9)
+
+
+def test_a_name_keeps_the_parameters_of_the_preset_unless_an_old_job_has_replaced_them(monkeypatch):
+    presets = {"paper": Preset(data=Digits(200, 40))}
+    study, words = SimpleNamespace(presets=presets), ["data=digits", "data.test_size=9"]
+    assert StudyJob.of(study, None, None, words).settings.data == Digits(200, 9)
+    assert StudyJob.of(study, None, None, ["data=cifar10"]).settings.data == Cifar10()
+
+    monkeypatch.setattr("dsgd.training.provenance.plugins.carried", tuple)  # those of other tests
+    monkeypatch.setattr("dsgd.study.runner.find_study", lambda name: study)
+    stored = {"study": "global_merging", "preset": "paper", "seed": 0, "words": words, "keeps_components": True}
+    assert StudyJob.restore(stored).settings.data == Digits(test_size=9)
 
 
 @pytest.mark.parametrize("word", ["data.train_size=500", "data={train_size: 500}"])

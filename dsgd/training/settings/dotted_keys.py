@@ -30,6 +30,8 @@ def mapping_at(value: Any, path: tuple[str, ...], rest: list[str]) -> Mapping[st
         if is_schedule_name(name := graph.get("name") if isinstance(graph, Mapping) else graph):
             wanted = f"topology=GRAPH, with topology.schedule={name} to keep the schedule"
             raise InputError(f"topology.graph: got it after the schedule {name}; expected {wanted}")
+    if path == ("learning_rate",) and type(value) in (int, float):
+        return {"lr": value}
     if not isinstance(value, Mapping | list | tuple | int | float):
         return {} if value is None else {BARE.get(".".join(path), "name"): value}
     if not isinstance(value, Mapping):

@@ -93,15 +93,18 @@ def change_part(old: Any, given: Any, path: str) -> Any:
 
 
 def with_preset_components(preset: Any, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return changes of a study's preset, in which parameters without a name have become its changed component."""
+    """Return changes of a study's preset, in which its components keep the parameters that are not named."""
     nested = {key: value for key, value in changes.items() if "." not in key}
     for path in sorted(changes.keys() - nested.keys()):
         nested = with_value(nested, path.split("."), changes[path])
     components = {field.name: getattr(preset, field.name) for field in fields(preset)}
     for key, value in nested.items():
         component = components.get(key)
-        if isinstance(value, Mapping) and "name" not in value and not isinstance(component, PLAIN):
-            nested[key] = part({name_of(component): type(component)}, None, change_part(component, value, key), key)
+        if isinstance(component, PLAIN) or not isinstance(value, str | Mapping):
+            continue
+        name = name_of(component)
+        if as_mapping(value).get("name", name) == name:
+            nested[key] = part({name: type(component)}, None, change_part(component, value, key), key)
     return nested
 
 

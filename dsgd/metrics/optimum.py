@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 class Optimum:
     """Squared distance to the optimum x*, and suboptimality, for a linear model with a convex loss.
 
-    f is the mean of the nodes' training losses, plus weight decay. `distance_to_optimum_replicas_mean` is
+    f is the mean of the nodes' training losses, plus weight decay. With `topology.weights=shard_size` the mean
+    weights the nodes by their numbers of examples. `distance_to_optimum_replicas_mean` is
     (1/n) sum |w_j - x*|^2, `distance_to_optimum_mean_model` is |mean - x*|^2, and `suboptimality_mean_model` is
     f(mean) - f(x*). Among several minimizers, x* is the nearest to the mean.
 

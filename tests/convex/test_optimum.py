@@ -291,3 +291,20 @@ def test_workers_measure_what_one_process_does():
     found = dsgd.train(run, backend={"name": "processes", "actors": 2}).history
     for row, expected in zip(found, dsgd.train(run).history, strict=True):
         assert row == pytest.approx(expected, rel=1e-10)
+
+
+def test_shard_size_weights_give_the_optimum_of_the_pooled_loss(tmp_path):
+    x, y = public("diabetes")
+    x, y = x[:60, :3], y[:60] / 100
+    examples = TensorDataset(torch.tensor(x), torch.tensor(y))
+    task = [TensorDataset(*examples[rows]) for rows in torch.arange(60).split([40, 15, 5])], examples
+    run = dsgd.Run(**COMMON | {"n": 3, "steps": 150, "lr": 0.3}, task=task, model=ONE, algorithm="adapt_then_combine")
+    equal, by_size = (run.with_settings(topology={"graph": "complete", "weights": w}) for w in ("auto", "shard_size"))
+    pooled = np.linalg.lstsq(np.column_stack([x, np.ones(60)]), y)[0]
+    assert minimizer(by_size)[0] == pytest.approx(pooled)
+    assert minimizer(equal)[0] != pytest.approx(pooled, rel=0.01)
+    # Each run reaches its own optimum, also where the two are stacked.
+    results = dsgd.sweep({"equal": equal, "by size": by_size}, out=tmp_path)
+    assert all(rows[-1][MEAN] < 1e-10 for rows in results.values())
+    with pytest.warns(UserWarning, match="shard_size has no effect"):
+        assert dsgd.train(by_size.with_settings(algorithm="centralized")).history[-1][MEAN] < 1e-10

@@ -46,6 +46,7 @@ class ConvexProblem:
         weight_decay: The factor of |w|^2 / 2; None if the optimizer's weight decay is unknown or decoupled.
         decays_bias: False if only the tensors with two or more axes decay.
         obstacle: The setting by which the run minimizes something else; empty if it has none.
+        by_shard_size: True if the mean weights the nodes by their numbers of examples.
     """
 
     network: Network
@@ -55,6 +56,7 @@ class ConvexProblem:
     weight_decay: float | None
     decays_bias: bool = True
     obstacle: str = ""
+    by_shard_size: bool = False
     _minima: dict[float, Minimum] = field(default_factory=dict, init=False, repr=False)
 
     def minimum(self, weight_decay: float | None = None) -> Minimum:
@@ -103,8 +105,10 @@ class ConvexProblem:
         shares = torch.zeros(len(self.y), dtype=torch.float64, device=self.y.device)
         if self.shards is None:
             return shares + 1 / len(self.y)
+        examples = sum(map(len, self.shards))
         for shard in self.shards:
-            shares.index_add_(0, shard, shares.new_full(shard.shape, 1 / (len(shard) * len(self.shards))))
+            share = 1 / examples if self.by_shard_size else 1 / (len(shard) * len(self.shards))
+            shares.index_add_(0, shard, shares.new_full(shard.shape, share))
         return shares
 
     def _loss_of_linear_outputs(self, places: Tensor) -> Criterion:

@@ -37,6 +37,11 @@ def warn_of_row_weights(run: RunSpec) -> None:
             warnings.warn(f"topology.weights: {note}", stacklevel=1)
 
 
+def counts_by_shard_size(run: RunSpec) -> bool:
+    """Return True if the run's averages weight the nodes by their numbers of examples."""
+    return weighs_shards(run.topology) and not _ignoring_weights(run)
+
+
 def _ignoring_weights(run: RunSpec) -> str:
     """Return the name of the run's component that does not read W's weights; empty if there is none."""
     if not run.algorithm_traits.uses_graph:

@@ -11,6 +11,7 @@ from dsgd.metrics.numerics.convex_problem import ConvexProblem
 from dsgd.training import modifiers
 from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
 from dsgd.training.recipe.torch_optim import sgd_options
+from dsgd.training.validation.row_weights import counts_by_shard_size
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -26,7 +27,9 @@ def problem_of(run: Run, network: Network, train: Split, shards: Sequence[Tensor
         attackers = {*modifiers.excluded(run)}
         shards = [shard for node, shard in enumerate(shards) if node not in attackers]
     decays_bias = run.optimizer_traits.decay == "all"
-    return ConvexProblem(network, train.x, train.y, shards, _weight_decay(run), decays_bias, _obstacle(run))
+    return ConvexProblem(
+        network, train.x, train.y, shards, _weight_decay(run), decays_bias, _obstacle(run), counts_by_shard_size(run)
+    )
 
 
 def _weight_decay(run: Run) -> float | None:

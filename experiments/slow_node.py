@@ -162,7 +162,7 @@ def _run(settings: Settings, data: DataSource, shares: str, method: str, lr: flo
         seed=seed,
         measure_every=max(1, steps // settings.measurements),
         metrics=(Accuracy(1000, replicas=False, light=True),),
-        network={"name": "lan", "stragglers": [0], "slower": settings.slower if slow else 1.0},
+        network={"name": "lan", "step_time": "10 ms", "stragglers": [0], "slower": settings.slower if slow else 1.0},
         links=links.Table(absent_in=((0, 1),)) if method == LEFT_OUT else links.Reliable(),
     )
 

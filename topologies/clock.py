@@ -60,6 +60,7 @@ class Speeds:
             messages, `gaps` has one tuple per matrix with such links: the field's name, a text that names the matrix's
             file, and the nodes' names.
         latency_spread: The sigma of a lognormal factor with mean 1 on each message's latency.
+        per_gradient: True if `step_time` is that of one gradient of 32 examples, and grows with a step's work.
     """
 
     step_time: np.ndarray
@@ -72,6 +73,7 @@ class Speeds:
     collective: str = "multi_hop"
     gaps: tuple[tuple[str, str, Sequence[str]], ...] = field(default=(), repr=False, compare=False)
     latency_spread: float = 0.0
+    per_gradient: bool = False
 
     @property
     def n(self) -> int:
@@ -252,16 +254,19 @@ class Clock:
         self._starts: deque[np.ndarray] = deque(maxlen=earliest + 1)  # of the latest steps' computing
         self._times = speeds.step_times(0)
 
-    def advance(self, stages: Sequence[Stage], present: np.ndarray | None = None) -> float:
+    def advance(self, stages: Sequence[Stage], present: np.ndarray | None = None, gradients: float = 1) -> float:
         """Take one step, and return the second at which the last node has ended it.
 
         Args:
             stages: The step's transfers, in order. None of them touches an absent node.
             present: True for the nodes that take part (n,); None if all do.
+            gradients: The gradients of each node in this step. They count only if the speeds are `per_gradient`.
         """
         if self.steps and self.steps % BLOCK == 0:
             self._times = self.speeds.step_times(self.steps // BLOCK)
         computing = self._times[self.steps % BLOCK]
+        if self.speeds.per_gradient:
+            computing = computing * gradients
         if self.speeds.latency_spread:
             stages = [self._with_jitter(stage, number) for number, stage in enumerate(stages)]
         start = self._after(self.ready, [one for one in stages if one.when == "before"])

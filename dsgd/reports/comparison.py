@@ -16,6 +16,7 @@ from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.geometry import TITLE as GEOMETRY
 from dsgd.reports.geometry import geometry_figures
+from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.pages import Table, template
 from dsgd.reports.part_names import heading, is_opaque, with_named_parts, without_digests
 from dsgd.reports.run import COSTS, cell, sections
@@ -93,7 +94,7 @@ class Comparison:
         if any(self.symptoms):
             settings.insert(2, ("warning", [", ".join(one.name for one in some) for some in self.symptoms]))
         numbers = {name: values for name, values in self.metrics.items() if any(map(_scalar, values))}
-        caption = " ".join(selection_notes(numbers, self.selections))
+        caption = " ".join([*selection_notes(numbers, self.selections), *computing_notes(self.networks)])
         return [
             _table("What differs", "setting", self.labels, settings, f"{self.same} settings are the same."),
             _table("Latest values", "measurement", self.labels, numbers.items(), caption),

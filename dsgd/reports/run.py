@@ -14,6 +14,7 @@ from dsgd.reports.geometry import TITLE as GEOMETRY
 from dsgd.reports.geometry import geometry_figures
 from dsgd.reports.graphs import Marks
 from dsgd.reports.network import Network, network
+from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.nodes import draw_by_node, draw_class_counts
 from dsgd.reports.pages import Table, inline, number, template
 from dsgd.reports.part_names import AGGREGATION, compressor_in, named_in
@@ -300,7 +301,8 @@ def cards(
     if (sent := record.newest("bytes_sent")) is not None:
         shown.append(("sent", in_bytes(sent), "by all replicas"))
     if (seconds := record.newest(SECONDS)) is not None:
-        shown.append(("simulated seconds", number(seconds), f"on {network_name}"))
+        caption = ". ".join([f"on {network_name}", *computing_notes([network_name])])
+        shown.append(("simulated seconds", number(seconds), caption))
     if isinstance(pace := record.summary.get("replica_steps_per_second"), int | float):
         shown.append(("pace", number(float(pace)), "replica-steps per second"))
     return shown

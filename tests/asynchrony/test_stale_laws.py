@@ -192,7 +192,7 @@ def test_law_6_runs_grow_above_the_predicted_threshold_alone(age, algorithm, top
     ("settings", "threshold"),
     [
         ({"network": None}, 1.0),
-        ({"network": "lan"}, 1.0),  # every message arrives within the step
+        ({"network": "lan", "batch_size": 32}, 1.0),  # every message arrives within the step
         ({"network": {"name": "lan", "stragglers": [0]}}, 2 / 6),
         ({"network": "wan", "optimizer": MOMENTUM}, None),
     ],

@@ -86,7 +86,8 @@ def topology_show(
         rows += topology_table.rows_of(one, shown, found) if several else []
     if several:
         sent = found.get("message_bytes")
-        output.show({"message_bytes": sent, "table": rows}, topology_table.described(rows, sent), as_json)
+        text = topology_table.described(rows, sent, found.get("seconds_note", ""))
+        output.show({"message_bytes": sent, "table": rows}, text, as_json)
         return
     if plot is not None:
         topology.draw(shown, plot)

@@ -10,8 +10,9 @@ from dsgd.cli import output
 from dsgd.config.overrides import with_overrides
 from dsgd.errors import ConfigError
 from dsgd.recording.timing import network_name, network_of
+from dsgd.reports.network_labels import NetworkLabel, computing_notes
 from dsgd.training.settings.description import describe
-from dsgd.training.settings.named_network import check_network, on_graph
+from dsgd.training.settings.named_network import check_network, computing_time, on_graph
 from topologies import NETWORKS, Identity, MixingMatrix, NetworkProfile, Schedule, seconds_a_step
 from topologies.clock import SETTLED, MissingLink
 from topologies.networks import Custom, network_doubts
@@ -60,6 +61,7 @@ def graph_seconds(schedule: Schedule, seed: int, networks: Sequence[str], size: 
     """
     try:
         sent, found = SIZE.read("--size", size or USUAL_SIZE), []
+        labels = []
         w = _steps(schedule)
         for network in (on_graph(one, schedule) for one in networks_of(networks)):
             check_network(network, schedule.n, seed)
@@ -70,6 +72,7 @@ def graph_seconds(schedule: Schedule, seed: int, networks: Sequence[str], size: 
             with suppress(MissingLink):  # a file may have the graph's links alone
                 all_reduce = seconds_a_step(speeds, None, sent)
             say_files(network, schedule)
+            labels.append(NetworkLabel(network_name(network), computing_time(network)))
             found.append(
                 {
                     "network": network_name(network),
@@ -82,7 +85,8 @@ def graph_seconds(schedule: Schedule, seed: int, networks: Sequence[str], size: 
         raise
     except (ValueError, OSError) as error:
         raise ConfigError(str(error)) from None
-    return {"message_bytes": round(sent), "seconds_a_step": found}
+    note = " ".join(["A step is one gradient of 32 examples.", *computing_notes(labels)])
+    return {"message_bytes": round(sent), "seconds_a_step": found, "seconds_note": note}
 
 
 def _steps(schedule: Schedule) -> list[MixingMatrix]:

@@ -14,12 +14,14 @@ from dsgd.cli.results.run_status import is_program_sweep, kind_of
 from dsgd.config import ConfigError, load_config
 from dsgd.recording.stored.opening import stored_settings
 from dsgd.recording.timing import clock, network_name, timeline_in
+from dsgd.reports.network_labels import NetworkLabel, computing_notes
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.run_folder import CONFIG, has_config
 from dsgd.storage.run_record import read_record
 from dsgd.targets import SECONDS
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.settings.description import describe
+from dsgd.training.settings.named_network import computing_time
 
 
 def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides: Sequence[str] = ()) -> dict[str, Any]:
@@ -49,6 +51,7 @@ def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides
             "network": network_name(one.network),
             SECONDS: one.at(one.steps),
             "seconds_a_step": one.at(one.steps) / one.steps if one.steps else None,
+            "computing": computing_time(one.network),
             "parameters": describe(one.network),
             "measurements": [{"step": step, SECONDS: one.at(step)} for step in steps],
         }
@@ -62,4 +65,6 @@ def described(found: Mapping[str, Any]) -> str:
     """Format the run's steps and bytes, and a line for each network."""
     heads = ("network", SECONDS, "seconds_a_step")
     lines = [heads, *([output.cell(one[name]) for name in heads] for one in found["networks"])]
-    return f"{found['run']}: {found['steps']:,} steps, {in_bytes(found['bytes_sent'])} sent\n{output.columns(lines)}"
+    title = f"{found['run']}: {found['steps']:,} steps, {in_bytes(found['bytes_sent'])} sent"
+    notes = computing_notes(NetworkLabel(one["network"], one["computing"]) for one in found["networks"])
+    return "\n".join([title, output.columns(lines), *notes])

@@ -9,6 +9,7 @@ from dsgd.cli.results.report import Outputs, export, finished_runs, network_in, 
 from dsgd.config import ConfigError
 from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.stored.comparable import comparable_records
+from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
 from dsgd.study.analysis.loading import Reading, count_states, indexed_runs, results_of, run_labels
 from dsgd.study.analysis.selections import recorded_selection
@@ -111,7 +112,8 @@ def _text(found: Comparison, written: dict[str, Any]) -> str:
     rows = {str(row[0]): row for row in metrics.rows}
     last = [name for name in rows if name in shown and not is_derived(name)]
     names = [name for name in reported_columns(last, found.selections, found.derived) if name in rows]
-    main = output.with_notes(_lines(metrics, [rows[name] for name in names]), selection_notes(names, found.selections))
+    notes = [*selection_notes(names, found.selections), *computing_notes(found.networks)]
+    main = output.with_notes(_lines(metrics, [rows[name] for name in names]), notes)
     parts = [_lines(settings, settings.rows), settings.caption, main]
     return "\n\n".join([*parts, *([output.pairs(written)] if written else [])])
 

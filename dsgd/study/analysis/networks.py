@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, KnobError, UserError, bad_value
 from dsgd.recording.timing import network_name, network_of, timed_rows, timeline_in
+from dsgd.reports.network_labels import NetworkLabel
 from dsgd.reports.part_names import NETWORK, part_name
 from dsgd.storage.run_folder import jsonable, read_config
 from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.keys import Key
 from dsgd.targets import SECONDS
 from dsgd.training.settings.description import describe
+from dsgd.training.settings.named_network import computing_time
 from topologies import NETWORKS
 from topologies.networks import Custom
 
@@ -62,7 +64,7 @@ def on_networks(
         for old, key in keys.items():
             new = key.extended(setting, name) if len(networks) > 1 else key
             timed[new] = timed_rows(histories[old], timeline_in(records[old], network, recorded[old][1]))
-            folders[new], names[new] = recorded[old], name
+            folders[new], names[new] = recorded[old], NetworkLabel(name, computing_time(network))
     return timed, folders, names
 
 
@@ -94,8 +96,11 @@ def record_on(record: Record, network: Any) -> Record:
 def own_network(key: Key, folder: Path, run: Run | None) -> str:
     """Return the name of the network that a run was given: its key's word for it, or else its own; empty for none."""
     if run is not None:
+        if run.network is None:
+            return ""
         word = dict(key.settings).get(NETWORK)
-        return "" if run.network is None else word if isinstance(word, str) else network_name(run.network)
+        name = word if isinstance(word, str) else network_name(run.network)
+        return NetworkLabel(name, computing_time(run.network))
     with suppress(UserError, OSError, ValueError, AttributeError):
         if (described := read_config(folder).get(NETWORK)) is not None:
             return name_of_network(described)
@@ -106,5 +111,6 @@ def name_of_network(described: Any) -> str:
     """Return a short name for the network in a folder's configuration. It loads nothing that this names."""
     if isinstance(described, dict) and str(described.get("name")) in NETWORKS:
         with suppress(UserError, OSError, ValueError):
-            return network_name(network_of(described))
+            network = network_of(described)
+            return NetworkLabel(network_name(network), computing_time(network))
     return part_name(described, by_name=True)

@@ -13,6 +13,7 @@ from dsgd.errors import bad_value
 from dsgd.quantities import BEST, HIGHER, LOWER, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.math_labels import relabelled
+from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
 from dsgd.statistics import mean_over_seeds
@@ -526,11 +527,13 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
 
 
 def _network_notes(arms: Arms, outcomes: Sequence[Outcome], networks: Networks) -> list[str]:
-    """Name the network, if the table has simulated seconds and all are of the same network."""
+    """State the computing time behind a table's simulated seconds, and their network if all have the same."""
     if not any(quantity.column == SECONDS for quantity in outcomes):
         return []
-    names = {*arms.networks(networks)} - {""}
-    return [f"The seconds are simulated on the network {names.pop()}."] if len(names) == 1 else []
+    names = arms.networks(networks)
+    distinct = {*names} - {""}
+    notes = [f"The seconds are simulated on the network {distinct.pop()}."] if len(distinct) == 1 else []
+    return notes + computing_notes(names)
 
 
 def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Key, Selection] | None) -> list[str]:

@@ -105,7 +105,9 @@ def warn_if_budget_missed(run: RunSpec, watch: Stopwatch, ledger: Ledger, layout
     if run.algorithm_traits.chooses_peers:
         missed = seconds > OVERRUN * run.seconds
     else:
-        missed = ledger != ledger_for(_without_schedule(run), ledger.steps, *layouts)
+        planned = ledger_for(_without_schedule(run), ledger.steps, *layouts)
+        has_other_messages = any(ledger[step] != planned[step] for step in range(ledger.steps))
+        missed = has_other_messages or seconds > run.seconds * (1 + ROUNDING)
     if missed:
         warnings.warn(
             f"seconds: got {run.seconds:g}, but the {ledger.steps} steps took {seconds:.4g} simulated seconds, "

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bdb import BdbQuit
 from copy import deepcopy
 from dataclasses import dataclass, replace
+from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.algorithms import Algorithm
@@ -26,6 +27,7 @@ from dsgd.introspection.user_frames import describe_error
 from dsgd.training import modifiers
 from dsgd.training.clock.event_clock import FRESH, NEWEST, pair_messages
 from dsgd.training.clock.messages import messages_of, new_ledger
+from dsgd.training.clock.work import work_of
 from dsgd.training.modifiers.optimizer_state import with_moments
 from dsgd.training.settings.registry import name_of
 from dsgd.training.spec import RunSpec
@@ -52,10 +54,11 @@ class Rehearsal:
         What dsgd's algorithms send depends on a step only through `kind`, so one step of each kind is taken.
         """
         run, ledger = self.run, new_ledger(self.run)
-        taken: dict[object, Messages] = {}
+        work = work_of(run)
+        taken: dict[object, tuple[Messages, int]] = {}
         repeated: dict[tuple[object, int], Messages] = {}
-
-        def messages(step: int) -> Messages:
+        messages, gradients = [], []
+        for step in range(steps):
             every, rounds = run.gossip_every(step), run.gossip.plan(run.when(step)).rounds
             turn = step // every
             kind = (step + 1) % every == 0 and (
@@ -64,12 +67,13 @@ class Rehearsal:
                 turn % CENTRED == CENTRED - 1,
             )
             if kind not in taken:
-                taken[kind] = self.idle_step(step, modifiers.algorithm(run), self.state)[0]
+                taken[kind] = self.idle_step(step, modifiers.algorithm(run), self.state)[:2]
+            once, estimates = taken[kind]
             if (kind, rounds) not in repeated:
-                repeated[kind, rounds] = _repeated(taken[kind], rounds)
-            return repeated[kind, rounds]
-
-        return Ledger(ledger.gossips_in_round, ledger.all_reduces, map(messages, range(steps)))
+                repeated[kind, rounds] = _repeated(once, rounds)
+            messages.append(repeated[kind, rounds])
+            gradients.append(estimates * work.method_gradients(step))
+        return Ledger(ledger.gossips_in_round, ledger.all_reduces, messages, gradients)
 
     def every_step(self, steps: int) -> Ledger:
         """Return the messages of a custom algorithm's first steps, by taking each of them. It may count them itself.
@@ -77,13 +81,14 @@ class Rehearsal:
         A copy of the algorithm takes them, and begins its own memory.
         """
         run = self.run
-        ledger = new_ledger(run)
+        ledger, work = new_ledger(run), work_of(run)
         try:
             algorithm = deepcopy(modifiers.algorithm(run))
             state = self.state.remember("algorithm", initial_memory(algorithm, self.state.params, run.n))
             for step in range(steps):
-                messages, state = self.idle_step(step, algorithm, state)
-                ledger = ledger.after(_repeated(messages, run.gossip.plan(run.when(step)).rounds))
+                once, estimates, state = self.idle_step(step, algorithm, state)
+                messages = _repeated(once, run.gossip.plan(run.when(step)).rounds)
+                ledger = ledger.after(messages, estimates * work.method_gradients(step))
         except UserError, BdbQuit:
             raise
         except Exception as error:
@@ -94,8 +99,11 @@ class Rehearsal:
             raise KnobError("algorithm", f"{got}; expected {wanted}") from error
         return ledger
 
-    def idle_step(self, step: int, algorithm: Algorithm, state: State) -> tuple[Messages, State]:
-        """Return the messages of a step with one round of gossip, in which no replica learns, and the next state."""
+    def idle_step(self, step: int, algorithm: Algorithm, state: State) -> tuple[Messages, int, State]:
+        """Take a step with one round of gossip, in which no replica learns.
+
+        Return its messages, the number of its calls of the gradient method, and the next state.
+        """
         run, at, traits = self.run, self.run.when(step), self.run.algorithm_traits
         channel = channel_of(run, traits, self.mixer, run.schedule(step), at, self.shared_buffers)
         channel.plan = ONCE
@@ -103,7 +111,7 @@ class Rehearsal:
         if choice := peer_choice(run, traits, self.mixer, learner, state):
             channel.choice = replace(choice, round=Round(choice.graph, choice.graph))  # the clock knows the absent
         after = take_step(with_moments(run, channel, algorithm), state, learner, channel)
-        return messages_of(channel, traits, run.n), after
+        return messages_of(channel, traits, run.n), channel.marks.estimates, after
 
 
 def _repeated(once: Messages, rounds: int) -> Messages:
@@ -113,14 +121,19 @@ def _repeated(once: Messages, rounds: int) -> Messages:
 def ledger_for(run: RunSpec, steps: int, parameters: Layout, statistics: Layout) -> Ledger:
     """Return the messages of a run's first steps, given the layouts of its parameters and running statistics."""
     if run.steps_by_events:
-        return Ledger(steps=[turn_messages(run, parameters, statistics)] * steps)
+        messages, gradients = turn_of(run, parameters, statistics)
+        return Ledger(steps=[messages] * steps, gradients=[gradients] * steps)
     return _synchronous_ledger(run, steps, parameters, statistics)
 
 
-def turn_messages(run: RunSpec, parameters: Layout, statistics: Layout) -> Messages:
-    """Return the ledger's entry of each step of an asynchronous run: one message, with all that a turn sends."""
+def turn_of(run: RunSpec, parameters: Layout, statistics: Layout) -> tuple[Messages, float]:
+    """Return the ledger's entry of each step of an asynchronous run.
+
+    That is one message with all that a turn sends, and the mean gradients of a turn.
+    """
+    work = work_of(run)
     if run.max_staleness is None:
-        return pair_messages(run, parameters, statistics)
+        return pair_messages(run, parameters, statistics), work.mean_gradients
     ledger = _synchronous_ledger(run, run.local_steps, parameters, statistics)
     if any(one.route == "all_reduce" for step in range(ledger.steps) for one in ledger[step]):
         raise KnobError("max_staleness", NO_AVERAGE)
@@ -132,7 +145,8 @@ def turn_messages(run: RunSpec, parameters: Layout, statistics: Layout) -> Messa
         got = f"got {name_of(run.scheme)}, which declares mixes_first, and does not send exactly its model"
         raise KnobError("algorithm", f"{got}; expected no mixes_first with max_staleness")
     route = NEWEST if any(one.route == "gossip" for one in sent) else FRESH
-    return (Message(size, route, when="beside" if early else "after"),)
+    estimates = fmean(work.gradients(ledger, step) / work.method_gradients(step) for step in range(ledger.steps))
+    return (Message(size, route, when="beside" if early else "after"),), estimates * work.mean_gradients
 
 
 def _synchronous_ledger(run: RunSpec, steps: int, parameters: Layout, statistics: Layout) -> Ledger:

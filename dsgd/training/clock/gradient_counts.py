@@ -12,7 +12,7 @@ from dsgd.declarations import declared
 from dsgd.gossip.links import LinksTraits
 from dsgd.gossip.links.links import present_in
 from dsgd.training.clock.budget import layouts_of
-from dsgd.training.clock.dry_run import turn_messages
+from dsgd.training.clock.dry_run import ledger_for
 from dsgd.training.clock.event_clock import events_of
 from dsgd.training.spec import RunSpec
 from topologies.turns import Turns
@@ -41,4 +41,4 @@ class GradientCounts:
     @cached_property
     def events(self) -> Turns[Any, Any]:
         """Return the turns of an asynchronous run. This loads the data and builds the model."""
-        return events_of(self.run, turn_messages(self.run, *layouts_of(self.run)))
+        return events_of(self.run, ledger_for(self.run, 1, *layouts_of(self.run)))

@@ -22,10 +22,10 @@ def new_ledger(run: RunSpec) -> Ledger:
     return Ledger(traits.streaming.gossips_in_round, run.all_reduce or traits.all_reduces)
 
 
-def ledger_after(run: RunSpec, world: World, messages: Messages) -> Ledger | None:
+def ledger_after(run: RunSpec, world: World, messages: Messages, gradients: float) -> Ledger | None:
     """Return the ledger after one more step; None for a run that began without one."""
     ledger = world.traffic or (None if world.step else new_ledger(run))
-    return ledger and ledger.after(messages)
+    return ledger and ledger.after(messages, gradients)
 
 
 def messages_of(channel: Channel[Any], traits: AlgorithmTraits, n: int) -> Messages:

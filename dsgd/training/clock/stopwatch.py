@@ -22,6 +22,7 @@ from dsgd.gossip.edges import groups_of, tree_of
 from dsgd.gossip.links.links import present_in
 from dsgd.gossip.peers import CHOSEN, chosen_edges
 from dsgd.training.clock.event_clock import events_of, refuse_other_speeds
+from dsgd.training.clock.work import Work, work_of
 from dsgd.training.spec import RunSpec
 from topologies import Identity, Mean, MixingMatrix, NetworkProfile
 from topologies.arguments import about
@@ -102,9 +103,10 @@ def meeting_of(run: RunSpec, step: int, w: MixingMatrix | None = None) -> Meetin
 class Stopwatch:
     """The clock of one run on a network. It goes through each step once, however often it is read."""
 
-    def __init__(self, run: RunSpec, network: NetworkProfile) -> None:
+    def __init__(self, run: RunSpec, network: NetworkProfile, work: Work) -> None:
         with about("network"):
-            self.run, self.network, self.speeds = run, network, network.speeds(run.n, run.seed)
+            speeds = network.speeds(run.n, run.seed)
+        self.run, self.network, self.work, self.speeds = run, network, work, work.by_batch_size(speeds)
         self.seconds, self.bytes_sent = [0.0], [0]
         self.longest_step = 0.0  # in seconds, of the synchronous steps so far
         self._clock, self._period = Clock(self.speeds), run.schedule.period
@@ -122,7 +124,7 @@ class Stopwatch:
             met = meeting_of(self.run, t, self._matrix(t))
             stages, sent = self._stages(ledger[t], met, ledger.all_reduces)
             stages = [self._within_round(one, t) if one.early else one for one in stages]
-            self.seconds.append(self._clock.advance(stages, met.present))
+            self.seconds.append(self._clock.advance(stages, met.present, self.work.gradients(ledger, t)))
             self.longest_step = max(self.longest_step, self.seconds[-1] - self.seconds[-2])
             self.bytes_sent.append(self.bytes_sent[-1] + sent)
         return self.seconds[step]
@@ -176,26 +178,33 @@ class Stopwatch:
 class EventWatch(Stopwatch):
     """The clock of an asynchronous run, on its own network alone. A step ends with its last event."""
 
-    def __init__(self, run: RunSpec, network: NetworkProfile, events: Turns[Any, Any] | None) -> None:
-        super().__init__(run, network)
-        refuse_other_speeds(run, self.speeds)
+    def __init__(self, run: RunSpec, network: NetworkProfile, work: Work, events: Turns[Any, Any] | None) -> None:
+        super().__init__(run, network, work)
         self._events = events
 
     def at(self, ledger: Ledger, step: int) -> float:
         for t in range(len(self.seconds) - 1, step):
-            self._events = self._events or events_of(self.run, ledger[t])
+            self._events = self._events or events_of(self.run, ledger, self.work)
             totals = self._events.after(t + 1)
             self.seconds.append(totals.second)
             self.bytes_sent.append(totals.sent * ledger[t][0].size)
         return self.seconds[step]
 
+    def timeline(self, ledger: Ledger, steps: int) -> Timeline:
+        refuse_other_speeds(self.run, self.network, ledger, self.work)
+        return super().timeline(ledger, steps)
 
-def stopwatch_of(run: RunSpec, network: NetworkProfile, events: Turns[Any, Any] | None = None) -> Stopwatch:
-    """Return the clock of a run on a network. Raise KnobError if it cannot be timed there.
 
-    `events` are those of an asynchronous run, if its engine makes them anyway.
+def stopwatch_of(
+    run: RunSpec, network: NetworkProfile, events: Turns[Any, Any] | None = None, work: Work | None = None
+) -> Stopwatch:
+    """Return the clock of a run on a network.
+
+    `events` are those of an asynchronous run, if its engine makes them anyway. `work` is that of a folder, whose run
+    may lack the data and the gradient method.
     """
-    return EventWatch(run, network, events) if run.steps_by_events else Stopwatch(run, network)
+    work = work or work_of(run)
+    return EventWatch(run, network, work, events) if run.steps_by_events else Stopwatch(run, network, work)
 
 
 def legs_of(messages: Messages, met: Meeting, all_reduces: bool) -> list[Leg]:

@@ -28,7 +28,7 @@ from dsgd.errors import ignoring_errors
 from dsgd.gossip.links.links import loses_one_way
 from dsgd.gossip.links.one_way import Places
 from dsgd.metrics import Explained, StabilityEdge
-from dsgd.training.clock.dry_run import turn_messages
+from dsgd.training.clock.dry_run import ledger_for
 from dsgd.training.clock.event_clock import events_of
 from dsgd.training.constraints.baseline import uses_baseline
 from dsgd.training.memory.miniature import Course, Stage, course_of
@@ -299,7 +299,7 @@ def _outbox_depth(run: Run) -> int:
     with ignoring_errors():  # the run itself will name the cause
         network = _network_of(run, run.task.data.load(), cuda=False)
         if ROWS_FOR_DRY_RUN * network.layout.d * np.dtype(run.dtype).itemsize <= (host_memory() or math.inf):
-            events = events_of(run, turn_messages(run, network.layout, network.statistics_layout))
+            events = events_of(run, ledger_for(run, 1, network.layout, network.statistics_layout))
             assert isinstance(events, Broadcasts)
             return events.planned_depth(run.steps)
     return min(limit, run.steps) + 2

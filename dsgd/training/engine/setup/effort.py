@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dsgd.algorithms import Centralized
-from dsgd.declarations import declared
-from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import Accuracy, Curvature, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.training.clock.work import FORWARD, gradients_a_step
 from dsgd.training.settings.length import evaluates_lightly
 from dsgd.training.settings.twins import gradient_of, is_fair
 from dsgd.training.validation.fit import sampler_of
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
     from dsgd.training.run import Run
 
-FORWARD = 1 / 3  # of the time of a gradient
 # The seconds of a pass beside its arithmetic, and the multiplications per second, on one core
 DENSE = 0.0005, 4e10
 CONVOLUTIONAL = 0.002, 1e10
@@ -116,23 +114,3 @@ def examples_a_step(run: Run) -> int:
             joint = sum(map(sampler_of(run, run.task.data.load()).size_of, range(run.n)))
     twins = [(gradient_of(twin) or run.gradient) if is_fair(twin, run.fair_twins) else twin for twin in run.twins]
     return round(joint * sum(map(gradients_a_step, (run.gradient, *twins))))
-
-
-def gradients_a_step(method: object) -> float:
-    """Return the gradients that a method takes of a mini-batch, by the first formula of its `cost`.
-
-    That is a sum of products of numbers and parameters, such as "1 + 1/k", "3 samples" or "2 and 2 forward passes".
-    Any other text counts as one gradient.
-    """
-    known = {knob.name: getattr(method, knob.name) for knob in fields(method)} if is_dataclass(method) else {}
-    known |= {"forward": FORWARD, "passes": 1}
-    formula = str(declared(GradientTraits, method).cost).replace(";", ",").partition(",")[0]
-    total = 0.0
-    try:
-        for term in formula.replace(" and ", "+").split("+"):
-            above, _, below = term.partition("/")
-            factors = (math.prod(float(known.get(word, word)) for word in side.split()) for side in (above, below))
-            total += next(factors) / next(factors)
-    except ValueError, TypeError, ZeroDivisionError:
-        return 1.0
-    return total if 1 <= total < math.inf else 1.0

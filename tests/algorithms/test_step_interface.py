@@ -225,15 +225,16 @@ class Sometimes:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("error:seconds", "ignore:seconds. the run ends inside a communication round")
+@pytest.mark.filterwarnings("error:seconds")
 @pytest.mark.parametrize("settings", [{}, {"local_steps": 3, "links": CHURN}], ids=["plain", "local steps and churn"])
 def test_a_custom_algorithm_takes_the_steps_that_fit_a_budget(settings):
     same = {"algorithm": Sometimes(), "network": "wan", "batch_size": 4, **settings}
     if settings:  # its counter would stand still in absent replicas
         same["algorithm"] = Asking(neighbours_losses)
     last = dsgd.train(small_run(**same, steps=None, seconds=2, learning_rate="cosine")).history[-1]
-    timeline = dsgd.clock(dsgd.train(small_run(**same, steps=last["step"] + 1)))
-    assert last["simulated_seconds"] == timeline.at(last["step"]) <= 2 < timeline.at(last["step"] + 1)
+    one_more_round = last["step"] + settings.get("local_steps", 1)
+    timeline = dsgd.clock(dsgd.train(small_run(**same, steps=one_more_round)))
+    assert last["simulated_seconds"] == timeline.at(last["step"]) <= 2 < timeline.at(one_more_round)
 
 
 def test_a_budget_that_the_training_breaks_gives_a_warning():

@@ -114,6 +114,7 @@ def test_a_scheduler_may_step_per_step(rate):
 
 def test_per_step_changes_no_run():
     assert key(small(per_step(DECAY))) == key(small(DECAY))
+    assert {small(NAMED | {"interval": "step"}), small(NAMED)} == {small(NAMED)} != {small(BY_EPOCH)}
 
 
 def test_epochs_of_one_step_need_no_interval():

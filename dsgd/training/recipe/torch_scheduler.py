@@ -20,7 +20,7 @@ MOST_STEPS = 10**7  # all rates are computed before the run
 
 
 @dataclass(frozen=True)
-class TorchScheduler:
+class TorchScheduler:  # the dataclass adds a hash
     """A scheduler of `torch.optim.lr_scheduler` by name.
 
     - `lr`: the learning rate that it starts from
@@ -39,6 +39,12 @@ class TorchScheduler:
         listed = isinstance(self.interval, tuple | list) and all(type(one) is int and one > 0 for one in self.interval)
         if not listed and self.interval not in (None, "step", "epoch", "round"):
             raise bad_value("interval", self.interval, "step, epoch, round, or a list of steps from 1 on")
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, TorchScheduler) or type(other) is not type(self):
+            return NotImplemented
+        # A run folder reads a missing interval as "step", which gives the same rates.
+        return vars(self) | {"interval": _interval_of(self)} == vars(other) | {"interval": _interval_of(other)}
 
     @property
     def in_epochs(self) -> bool:
@@ -191,6 +197,10 @@ def lacks_interval(schedule: object) -> TypeGuard[TorchScheduler | OwnScheduler]
     return isinstance(schedule, TorchScheduler | OwnScheduler) and schedule.interval is None
 
 
+def _interval_of(schedule: TorchScheduler | OwnScheduler) -> str | tuple[int, ...]:
+    return "step" if schedule.interval is None else schedule.interval
+
+
 def _stand_in(lr: float) -> Any:
     import torch
 
@@ -203,7 +213,7 @@ def _played(schedule: TorchScheduler | OwnScheduler, steps: int) -> list[float]:
         raise bad_value("lr", schedule.lr, "a number greater than 0")
     if steps > MOST_STEPS:
         raise InputError(f"got a torch scheduler for {steps} steps; expected at most {MOST_STEPS}")
-    interval = "step" if schedule.interval is None else schedule.interval
+    interval = _interval_of(schedule)
     if interval in ("epoch", "round"):
         raise InputError(f"learning_rate: got {interval}s, whose steps only a run knows; expected steps, or run.rates")
     ends = range(1, steps) if isinstance(interval, str) else sorted(step for step in interval if step < steps)

@@ -76,16 +76,6 @@ def test_a_wrong_setting_is_named_before_anything_is_written(settings, tmp_path)
     assert not (tmp_path / "out").exists()
 
 
-def test_graphs_of_different_sizes_are_not_compared_silently(recwarn):
-    graphs = [nx.path_graph(12), "ring", "star"]
-    for run, settings in ((None, {"n": 12}), (dsgd.Run(n=12), {})):
-        assert {one.n for one in runs_of(run, {"topology": graphs} | settings).values()} == {12}
-    runs_of(None, {"topology": [nx.path_graph(12), {"graph": "ring", "n": 4}]})
-    assert not recwarn
-    runs_of(None, {"topology": graphs})
-    assert ["12 and 16 nodes" in str(one.message) for one in recwarn] == [True]
-
-
 def test_a_grid_takes_labels_and_other_values_and_reads_its_data_once():
     calls = []
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, reduce
 from pathlib import Path
 from typing import Any
 
-from dsgd.config import Config, ConfigError, load
+from dsgd.config import CHANGED_IN_PARTS, Config, ConfigError, load
 from dsgd.config.overrides import with_overrides
 from dsgd.config.sweeps import Sweep, key_of, read_sweep
 from dsgd.errors import UnknownKey
@@ -41,16 +41,21 @@ class TypedSettings:
         """Return the run for a tuning's values, among which is always a seed."""
         return self._load(self.content, [*self.sweep.overrides(choice), f"seed={choice['seed']}"]).run
 
+    def content_for_commands(self) -> dict[str, Any]:
+        """Return the content of a file with which a new command, that has these words, gives the job's runs."""
+        if self.keeps_unnamed:
+            return self.content
+        keys = [key for key in map(key_of, self.words) if key.partition(".")[0] in CHANGED_IN_PARTS]
+        return reduce(_without_key, keys, self.content)
+
     def _load(self, content: Mapping[str, Any], overrides: Sequence[str]) -> Config:
         return load(content, overrides) if self.keeps_unnamed else _load_replacing(content, overrides)
 
 
 def _load_replacing(content: Mapping[str, Any], overrides: Sequence[str]) -> Config:
     """Read a stored job's configuration, in which overrides replace values, and unknown parameters are left out."""
-    kept, keys = content, [*map(key_of, overrides)]
-    for key in keys:
-        kept = _without_key(kept, key)
-    given, _ = with_overrides(kept, overrides)
+    keys = [*map(key_of, overrides)]
+    given, _ = with_overrides(reduce(_without_key, keys, content), overrides)
     if "topology" in given and "topology" not in keys:
         given["topology"] = overridden_topology(content.get("topology"), given["topology"])
     try:
@@ -63,8 +68,8 @@ def _load_replacing(content: Mapping[str, Any], overrides: Sequence[str]) -> Con
         return _load_replacing(content, known)
 
 
-def _without_key(node: Mapping[str, Any], path: str) -> Mapping[str, Any]:
+def _without_key(node: Mapping[str, Any], path: str) -> dict[str, Any]:
     key, _, rest = path.partition(".")
     if not rest:
         return without(node, key)
-    return {**node, key: _without_key(node[key], rest)} if isinstance(node.get(key), Mapping) else node
+    return {**node, key: _without_key(node[key], rest)} if isinstance(node.get(key), Mapping) else dict(node)

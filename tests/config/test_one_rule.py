@@ -123,3 +123,9 @@ def test_a_job_that_was_stored_with_replacing_overrides_keeps_its_runs():
         model="linear", topology="torus", learning_rate=TUNED["learning_rate"], gradient={"name": "usam", "rho": 0.3}
     )
     assert typed(seed=1) == replace(expected, seed=1)
+
+
+def test_the_commands_after_such_a_job_give_its_runs():
+    typed = TypedSettings(["topology=star", "learning_rate=cosine", "task=digits"], "", TUNED)
+    assert load(typed.content_for_commands(), typed.words).run == typed(seed=0)
+    assert typed(seed=0).n == 16

@@ -245,11 +245,13 @@ def _with_new_seeds(job: TuningJob, settings: TypedSettings, choice: dict[str, A
 
 
 def _with_tuned_file(settings: TypedSettings, folder: Path) -> TypedSettings:
-    """Return the settings with a file that has what was tuned: the user's, or a new one if that has changed since."""
+    """Return the settings with a file that has what was tuned: the user's, or a new one if that gives other runs."""
+    content = settings.content_for_commands()
     with suppress(ConfigError):
-        if not settings.file or content_of(config_file(Path(settings.file))) == settings.content:
+        if not settings.file or content_of(config_file(Path(settings.file))) == content:
             return settings
     copy = folder / "tuned.yaml"
-    write_atomically(copy, to_text(settings.content))
-    output.say(f"{settings.file} has changed since the tuning began; {copy} has the settings that were tuned")
+    write_atomically(copy, to_text(content))
+    reason = "has changed since the tuning began" if content == settings.content else "has values that were replaced"
+    output.say(f"{settings.file} {reason}; {copy} has the settings that were tuned")
     return replace(settings, file=str(copy))

@@ -16,6 +16,7 @@ from topologies.arguments import bad_value as bad_value
 from topologies.arguments import problems_of as problems_of
 
 LONGEST_SENTENCE = 500
+MAX_DIGITS = 18  # of an integer in a configuration, so that it fits into 64 bits
 # Attributes of an error from a worker: its whole traceback, and its description with the worker's name
 WORKER_TRACEBACK, WORKER_SENTENCE = "worker_traceback", "worker_sentence"
 

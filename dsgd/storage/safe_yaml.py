@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from dsgd.errors import InputError, MissingFile, dotted
+from dsgd.errors import MAX_DIGITS, InputError, MissingFile, dotted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 MAX_BYTES = 2**20
 MAX_DEPTH = 32
 MAX_NODES = 50_000
-MAX_DIGITS = 18  # so that every integer fits into 64 bits
 
 NULLS = ("", "~", "null", "Null", "NULL")
 BOOLEANS = {"true": True, "True": True, "TRUE": True, "false": False, "False": False, "FALSE": False}

@@ -10,10 +10,9 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
 from dsgd.data.download import Downloadable, has_own_download, takes_download, with_download
-from dsgd.errors import bad_value, dotted
+from dsgd.errors import MAX_DIGITS, bad_value, dotted
 from dsgd.gossip.compression import Compressor
 from dsgd.storage.first_defaults import REMOVED
-from dsgd.storage.safe_yaml import MAX_DIGITS
 from dsgd.training.settings.problems import (
     REFUSALS,
     choice,

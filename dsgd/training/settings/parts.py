@@ -10,7 +10,7 @@ from types import UnionType
 from typing import TYPE_CHECKING, Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
 from dsgd.data.download import Downloadable, has_own_download, takes_download, with_download
-from dsgd.errors import MAX_DIGITS, bad_value, dotted
+from dsgd.errors import MAX_DIGITS, dotted
 from dsgd.gossip.compression import Compressor
 from dsgd.storage.first_defaults import REMOVED
 from dsgd.training.settings.problems import (
@@ -198,7 +198,7 @@ def plain(hint: Any, given: Any, path: str) -> Any:
 
     if type(given) is float and given.is_integer() and hint is int:
         if abs(given) >= 10**MAX_DIGITS:  # a configuration could not hold it
-            raise bad_value(path, given, f"a number below 1e{MAX_DIGITS}")
+            refuse(path, f"got {shown(given)}; expected a number below 1e{MAX_DIGITS}")
         given = int(given)
     if isinstance(given, PurePath) and str in (hint, *get_args(hint)):
         given = str(given)

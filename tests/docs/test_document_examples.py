@@ -6,6 +6,7 @@ README has test_readme.py.
 import re
 import shlex
 import shutil
+import warnings
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from dsgd.cli.results.browser import NAMES
 from dsgd.config import read
 from dsgd.storage.safe_yaml import read_text
+from tests.helpers.page_warnings import check_printed, warnings_as_errors
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = ["CONTRIBUTING.md", "docker/README.md", "experiments/results/README.md"]
@@ -52,7 +54,7 @@ FEWEST = {  # options that make a command short; of two equal options the later 
     "study": "seeds=1 graphs=[ring] n=3 dimension=20",
     "tune": "--widen 0",
 }
-RING = "task: digits\nsteps: 8\nbatch_size: 4\ntopology: {graph: ring, n: 4}\nsnapshot_every: 4\n"
+RING = "task: digits\nsteps: 8\nmeasure_every: 2\nbatch_size: 4\ntopology: {graph: ring, n: 4}\nsnapshot_every: 4\n"
 
 
 def blocks(document, language):
@@ -145,9 +147,10 @@ def test_the_commands_of_a_document_run(document, size, users_folder, dsgd_comma
             del words[words.index("--pdf") : words.index("--pdf") + 2]
         if "--out" in words:
             shutil.rmtree(words[words.index("--out") + 1], ignore_errors=True)
-        status, out, err = dsgd_command(*words)
+        with warnings_as_errors(document, size):
+            status, out, err = dsgd_command(*words)
         assert (status, bool(out)) == (0, True), f"{line}: {err}"
-        assert "times the stability threshold" not in " ".join(err.split()), line
+        check_printed(out + err, document, size)
 
 
 @pytest.mark.slow
@@ -160,8 +163,21 @@ def test_the_scripts_of_a_document_run(document, script, size, tmp_path, monkeyp
     if not RENDERED.search(script):
         request.getfixturevalue("undrawn")
     monkeypatch.chdir(tmp_path)
-    exec(script, {"__name__": "script"})
-    assert "times the stability threshold" not in " ".join(capsys.readouterr().err.split())
+    with warnings_as_errors(document, size):
+        exec(script, {"__name__": "script"})
+    check_printed("".join(capsys.readouterr()), document, size)
+
+
+def test_only_the_warning_that_a_page_teaches_passes():
+    page, stalled = "docs/networks/byzantine.md", "loss stalled in 1 of 2 runs"
+    with warnings_as_errors(page, "as written"):
+        warnings.warn(stalled, stacklevel=1)
+    check_printed(f"warning: {stalled}", page, "as written")
+    with pytest.raises(UserWarning), warnings_as_errors("README.md", "short"):
+        warnings.warn(stalled, stacklevel=1)
+    for printed in ("status ok\nwarning: a doubt", "ring  0.1  loss rose"):
+        with pytest.raises(AssertionError, match="does not teach"):
+            check_printed(printed, page, "as written")
 
 
 @pytest.mark.parametrize("document", [document for document in DOCUMENTS if blocks(document, "yaml")])

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.test_document_examples import shortened
+from tests.helpers.page_warnings import check_printed, warnings_as_errors
 
 DOCS = Path(__file__).parents[2] / "docs"
 TEXT = "\n".join(page.read_text(encoding="utf-8") for page in sorted(DOCS.rglob("*.md")) if page.stem != "tutorial")
@@ -32,8 +33,10 @@ def test_the_commands_run_with_the_files_of_the_examples(dsgd_command, line, siz
         Path(name).write_text(source)
     shutil.copytree(DOCS / "examples", "docs/examples")
     for command in commands:
-        status, out, err = dsgd_command(*shlex.split(command)[1:])
+        with warnings_as_errors(command, size):
+            status, out, err = dsgd_command(*shlex.split(command)[1:])
         assert (status, bool(out)) == (0, True), err
+        check_printed(out + err, command, size)
 
 
 @pytest.mark.parametrize("script", TRACKED)

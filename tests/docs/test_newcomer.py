@@ -1,5 +1,8 @@
 """The newcomer's session fails where the tutorial promises what is not so, and takes what differs by the machine."""
 
+import os
+import sys
+
 import pytest
 
 from tests.helpers.documented import NEWCOMER
@@ -70,6 +73,20 @@ def test_a_page_is_held_to_what_it_promises(rest, said, tmp_path, monkeypatch, c
 def test_a_command_that_fails_ends_the_session(tmp_path, monkeypatch):
     page(tmp_path, "```sh\nfalse && true\ntouch after\n```\n", monkeypatch)
     with pytest.raises(SystemExit, match="failed with status 1: false && true"):
+        NEWCOMER.main()
+
+
+@pytest.mark.parametrize(
+    "program",
+    ["import warnings; warnings.warn('a doubt')", "import sys; print('warning: a doubt', file=sys.stderr)"],
+    ids=["Python's", "printed"],
+)
+def test_a_warning_of_dsgd_ends_the_session(program, tmp_path, monkeypatch):
+    (tmp_path / "dsgd").write_text(f'#!/bin/sh\nexec "{sys.executable}" -S -c "{program}"\n')
+    (tmp_path / "dsgd").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    page(tmp_path, "```sh\ndsgd run\n```\n", monkeypatch)
+    with pytest.raises(SystemExit, match="failed with status 1: dsgd run"):
         NEWCOMER.main()
 
 

@@ -11,6 +11,7 @@ import dsgd
 from dsgd.config import changes
 from dsgd.study import Key
 from tests.docs.test_document_examples import ROOT, commands
+from tests.helpers.page_warnings import check_printed, warnings_as_errors
 from tests.helpers.protocol import study
 from tests.helpers.torch_resnet import narrow_weights
 
@@ -41,6 +42,8 @@ def test_the_laptop_part_runs(dsgd_command, tmp_path, monkeypatch):
     smaller = ["task.source={name: digits, train_size: 32, test_size: 8}", f"model.weights={weights}", "steps=2"]
     smaller += ["learning_rate.warmup=1", "measure_every=1", "n=2", "task.size=8", "batch_size=4"]
     for words in (words for words in LINES if words[0] != "study"):
-        status, _, err = dsgd_command(*words, *(smaller if words in RUNS else []))
+        with warnings_as_errors("docs/guides/paper.md", "short"):
+            status, out, err = dsgd_command(*words, *(smaller if words in RUNS else []))
         assert status == 0, err
+        check_printed(out + err, "docs/guides/paper.md", "short")
     assert Path("runs/loss.png").is_file()

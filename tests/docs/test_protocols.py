@@ -8,6 +8,7 @@ import pytest
 import dsgd
 from dsgd.storage.safe_yaml import read_text
 from tests.docs.test_document_examples import ROOT, commands
+from tests.helpers.page_warnings import check_printed, warnings_as_errors
 
 pytestmark = pytest.mark.slow
 FILES = ROOT / "docs" / "examples" / "protocols"
@@ -29,8 +30,10 @@ def test_the_opening_command_starts_from_an_empty_data_folder(archive_server, ds
     status, _, err = dsgd_command(*(word for word in words if word != "task.download=true"))
     assert status != 0
     assert "task.download=true" in err
-    status, _, err = dsgd_command(*words)
+    with warnings_as_errors("docs/guides/protocols.md", "short"):
+        status, out, err = dsgd_command(*words)
     assert status == 0, err
+    check_printed(out + err, "docs/guides/protocols.md", "short")
     history = dsgd.load(Path("run")).history
     assert [(row["step"], row["round"]) for row in history] == [(0, 0), (2, 1), (4, 2)]
     assert [row["lr"] for row in history] == pytest.approx([0.1, 0.0998, 0.0998])

@@ -6,6 +6,7 @@ from math import inf
 import pytest
 
 from tests.helpers import readme
+from tests.helpers.page_warnings import warnings_as_errors
 
 
 def shortened(command):
@@ -23,7 +24,8 @@ def shortened(command):
 @pytest.mark.usefixtures("own_parts", "undrawn")
 def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys, monkeypatch):
     monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 3)
-    table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
+    with warnings_as_errors("README.md", "short"):
+        table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
     shown, printed = table
     assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []
     assert readme.missing_lines(*accuracy) == []

@@ -89,9 +89,9 @@ def run(command, status=0, may_warn=True):
     return ended.stdout
 
 
-def run_python(script):
+def run_python(script, may_warn=True):
     Path("script.py").write_text(script)
-    return run("python script.py")
+    return run("python script.py" if may_warn else "python -W error::UserWarning script.py", may_warn=may_warn)
 
 
 def check_wheel():
@@ -101,7 +101,7 @@ def check_wheel():
 
 
 def check_readme():
-    outputs = README["follow"](partial(run, may_warn=False), run_python)
+    outputs = README["follow"](partial(run, may_warn=False), partial(run_python, may_warn=False))
     assert len(outputs) == 3, outputs
     for shown, printed in outputs:
         assert README["missing_lines"](shown, printed) == [], f"README shows\n{shown}got\n{printed}"

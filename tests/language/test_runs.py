@@ -19,6 +19,7 @@ from dsgd.errors import KnobError
 from dsgd.metrics import token_loss
 from dsgd.training.validation.fit import check
 from tests.helpers.language_models import CONTEXT, TEXT, Body, LastPosition, text_task
+from tests.helpers.page_warnings import warnings_as_errors
 
 GUIDE = (Path(__file__).parents[2] / "docs/guides/language-models.md").read_text(encoding="utf-8")
 SMALL = {"name": "gpt", "width": 8, "depth": 1, "heads": 2}
@@ -200,7 +201,8 @@ def test_the_guides_scripts_run(tmp_path, monkeypatch, capsys):
     script = re.sub(r"\bsteps=\d+", "steps=2", script)
     script = re.sub(r'"warmup": \d+', '"warmup": 1', script).replace("batch_size=16", "batch_size=2")
     script = script.replace('out="runs/lm")', 'out="runs/lm", widen=0)', 1).replace("range(200)", "range(3)")
-    exec(script, {"__name__": "script"})
+    with warnings_as_errors("docs/guides/language-models.md", "short"):
+        exec(script, {"__name__": "script"})
     assert re.search(r"DiLoCo.*\ngossip.*\nAllReduce", capsys.readouterr().out)
     assert "tokens" in Path("tokens.svg").read_text(encoding="utf-8")
 

@@ -638,6 +638,20 @@ def has_last_trial_again(copy, attempt):
     assert (same / "events.jsonl").read_bytes() == (kept / "events.jsonl").read_bytes()
 
 
+def has_lost_run_again(copy, attempt):
+    """The run has the settings that the command's overrides once gave."""
+    attempt.succeeded()
+    for now, then in zip(finished_runs(copy.path), finished_runs(copy.frozen), strict=True):
+        check_row(read_history(now)[-1], read_history(then)[-1])
+
+
+def has_sizes(*sizes):
+    def has_sizes(copy, attempt):
+        assert sorted(len(rows[-1]["replica_distances"]) for rows in attempt.succeeded().values()) == [*sizes]
+
+    return has_sizes
+
+
 def continued_as_a_stack(copy, attempt):
     results = attempt.succeeded()
     assert [*map(resumed_at, copy.path.glob("runs/*"))] == [[12]] * 4

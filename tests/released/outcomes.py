@@ -386,14 +386,19 @@ def continued_with_logged_quantities(copy, attempt):
 
 def continued_with_chosen_peers(copy, attempt):
     continued(copy, attempt)
-    assert [*dsgd.clock(copy.path, "mobile").seconds] == pytest.approx(read_json("peers_on_mobile.json"))
+    assert [*clock_on_mobile(copy).seconds] == pytest.approx(read_json("peers_on_mobile.json"))
+
+
+def per_step(run):
+    """Give a run's network the time per step that its preset had in the releases."""
+    return run.with_settings(**{"network.step_time": run.network.gradient_time})
 
 
 def continued_with_right_units(copy, attempt):
     """A network that did not decide the training gets its corrected seconds."""
     assert attempt.has_warned("seconds"), attempt.warnings
     continued(copy, attempt, without=[SECONDS])
-    fresh = dsgd.train(copy.program.runs()[copy.name]).history[-1][SECONDS]
+    fresh = dsgd.train(per_step(copy.program.runs()[copy.name])).history[-1][SECONDS]
     assert fresh < read_history(copy.frozen.with_name(copy.name))[-1][SECONDS] / 10
     assert read_history(copy.path)[-1][SECONDS] == pytest.approx(fresh)
 
@@ -507,7 +512,8 @@ def trained_on_the_right_loss(copy, attempt):
 
 
 def sweep_named_runs(copy):
-    return dsgd.sweep({name: dsgd.Run(**settings) for name, settings in copy.program.SWEEP.items()}, copy.path)
+    runs = {name: per_step(dsgd.Run(**settings)) for name, settings in copy.program.SWEEP.items()}
+    return dsgd.sweep(runs, copy.path)
 
 
 def trained_on_the_right_network(copy, attempt):
@@ -750,7 +756,7 @@ def has_third_order(copy, attempt):
 
 
 def clock_on_mobile(copy):
-    return dsgd.clock(copy.path, "mobile")
+    return dsgd.clock(copy.path, {"name": "mobile", "step_time": "36 ms"})
 
 
 def has_seconds_of_peers(copy, attempt):
@@ -929,6 +935,8 @@ def equal_to_new_runs(copy, attempt):
     assert runs.keys() == new.keys()
     for name, then in read_json("pickled_runs.json").items():
         new[name] = new[name].with_settings(fair_twins=runs[name].fair_twins)  # a pickle has its release's default
+        if new[name].network:
+            new[name] = per_step(new[name])
         if new[name].forgers:
             new[name] = new[name].with_settings(**{"attack.own_shards": True})
         assert runs[name] == new[name]

@@ -226,6 +226,7 @@ def train(
     local_epochs: float | None = ...,
     evaluation: Literal["auto", "full", "light"] = ...,
     tokens: float | None = ...,
+    whole_rounds: bool = ...,
     n: int | None = ...,
     lr: float | None = ...,
 ) -> Result: ...
@@ -301,6 +302,7 @@ def sweep(
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     tokens: _Swept[float | None] | range = ...,
+    whole_rounds: _Swept[bool] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -371,6 +373,7 @@ def sweep(
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     tokens: _Swept[float | None] | range = ...,
+    whole_rounds: _Swept[bool] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Results: ...
@@ -386,7 +389,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "tokens", "topology", "twins"]] = EACH,
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "tokens", "topology", "twins", "whole_rounds"]] = EACH,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -450,6 +453,7 @@ def tune(
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     tokens: _Swept[float | None] | range = ...,
+    whole_rounds: _Swept[bool] = ...,
     n: _Swept[int | None] | range = ...,
 ) -> Tuned: ...
 @overload
@@ -549,6 +553,7 @@ def equivalence(
     local_epochs: _Swept[float | None] | range = ...,
     evaluation: _Swept[Literal["auto", "full", "light"]] = ...,
     tokens: _Swept[float | None] | range = ...,
+    whole_rounds: _Swept[bool] = ...,
     n: _Swept[int | None] | range = ...,
     lr: _Swept[float | None] | range = ...,
 ) -> Found: ...

@@ -109,12 +109,13 @@ class Settings(TypedDict, total=False):
     local_epochs: float | None
     evaluation: Literal["auto", "full", "light"]
     tokens: float | None
+    whole_rounds: bool
     n: int | None
     lr: float | None
 
 
 # Only a call with `**mapping` can supply `_unpacked`. A checker does not know its keys, so cannot check its values.
-AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "rounds": Any, "local_epochs": Any, "evaluation": Any, "tokens": Any, "n": Any, "lr": Any}, total=False)
+AnySettings = TypedDict("AnySettings", {"task": Any, "model": Any, "topology": Any, "algorithm": Any, "local_steps": Any, "gossip": Any, "gradient": Any, "optimizer": Any, "learning_rate": Any, "twins": Any, "batch_size": Any, "gradient_noise": Any, "steps": Any, "seed": Any, "dtype": Any, "not_finite": Any, "measure_every": Any, "snapshot_every": Any, "metrics": Any, "running_statistics": Any, "starts": Any, "pretraining": Any, "loss": Any, "augment": Any, "clip_norm": Any, "micro_batch_size": Any, "precision": Any, "compile": Any, "all_reduce": Any, "plain": Any, "fair_twins": Any, "deterministic": Any, "epochs": Any, "optimizer_state": Any, "borrow_preconditioner": Any, "local_parameters": Any, "own_tests": Any, "keep_best": Any, "links": Any, "network": Any, "attack": Any, "aggregation": Any, "seconds": Any, "early_stopping": Any, "fusion": Any, "lr_scaling": Any, "max_staleness": Any, "rounds": Any, "local_epochs": Any, "evaluation": Any, "tokens": Any, "whole_rounds": Any, "n": Any, "lr": Any}, total=False)
 
 
 class RunArguments:
@@ -176,6 +177,7 @@ class RunArguments:
             local_epochs: float | None = ...,
             evaluation: Literal["auto", "full", "light"] = ...,
             tokens: float | None = ...,
+            whole_rounds: bool = ...,
             *,
             n: int | None = None,
             lr: float | None = None,

@@ -57,7 +57,7 @@ OPTIMIZERS = {
 }
 
 
-@pytest.mark.filterwarnings("ignore:.*which dsgd ignores", "ignore:.*with rounds of one step")
+@pytest.mark.filterwarnings("ignore:.*with rounds of one step")
 @pytest.mark.parametrize("name", OPTIMIZERS)
 def test_the_launches_of_a_torch_optimizer_do_not_grow_with_the_replicas(name):
     runs = (dsgd.Run(n=n, model="linear", batch_size=2, lr=0.01, metrics=(), **OPTIMIZERS[name]) for n in (16, 32))

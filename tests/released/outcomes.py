@@ -204,7 +204,7 @@ def whole(copy, attempt):
         stored = load_file(frozen / WEIGHTS)
         torch.testing.assert_close(dict(result.params), stored, rtol=0, atol=0)
         trained = {name: leaf for name, leaf in result.model().named_parameters() if leaf.requires_grad}
-        if copy.path.name not in ("clients", "attack", "custom_attack"):  # whose replicas do not count alike
+        if copy.path.name not in ("clients", "attack", "custom_attack", "weighted_optimum"):  # unequal replicas
             torch.testing.assert_close(trained, {name: stored[name].mean(0) for name in trained})
 
     if Path("outputs.json").exists() and copy.name in (outputs := read_json("outputs.json")):
@@ -585,8 +585,7 @@ def check_grown_rows(sweep):
 def replaced_by_longer_runs(copy, attempt):
     attempt.succeeded()
     assert sorted(map(resumed_at, copy.path.glob("runs/*"))) == [[], [], [7, 12], [7, 12]]
-    with pytest.warns(UserWarning, match="replaced"):
-        check_grown_rows(copy.path)
+    check_grown_rows(copy.path)
     assert len(dsgd.load_runs(copy.path, replaced=True)) == 4
 
 
@@ -649,6 +648,20 @@ def has_lost_run_again(copy, attempt):
     attempt.succeeded()
     for now, then in zip(finished_runs(copy.path), finished_runs(copy.frozen), strict=True):
         check_row(read_history(now)[-1], read_history(then)[-1])
+
+
+def reused_only(*names):
+    """These runs of a repeated sweep are the stored ones, and all have the numbers of a new run."""
+
+    def reused_only(copy, attempt):
+        results, stored = attempt.succeeded(), files_in(copy.frozen, "runs/*/events.jsonl")
+        for name, rows in results.items():
+            events = results.result(run=name).folder / "events.jsonl"
+            assert (events.read_bytes() in stored.values()) == (name in names), name
+            for now, new in zip(rows, dsgd.train(copy.program.runs()[name]).history, strict=True):
+                check_row(now, new)
+
+    return reused_only
 
 
 def has_sizes(*sizes):

@@ -128,10 +128,11 @@ def data_row(folders, operation, outcome, thorough=""):
 
 
 # Runs of 0.7 whose settings have another default or meaning today, and those beside them whose settings have not
-NEW_MEANING = "adamw adamw_cosine rmsprop evaluations epochs tokens sam_seconds budget asynchronous weighted_optimum"
+NEW_MEANING = "adamw adamw_cosine rmsprop evaluations epochs tokens sam_seconds budget asynchronous"
 SAME_MEANING = "given_rate scheduler_steps whole_rounds step_time"
 NO_INTERVAL = "scheduler_epochs scheduler_rounds"
-ALL_SETTINGS = f"{NEW_MEANING} {SAME_MEANING} {NO_INTERVAL}"
+ALL_SETTINGS = f"{NEW_MEANING} {SAME_MEANING} {NO_INTERVAL} weighted_optimum"
+OF_SETTINGS = "named sizes overridden"  # sweeps
 
 
 def settings_row(folders, operation, outcome, thorough=""):
@@ -240,15 +241,15 @@ TABLE = [
     data_row("source", o.find_for_a_sweep, o.is_found),
     # A run keeps the learning rate, steps, evaluations and seconds that it had, and counts only as that run.
     settings_row(ALL_SETTINGS, o.load_with_run, o.as_trained),
-    settings_row(f"{ALL_SETTINGS} sizes overridden", o.load_each_run, o.whole, thorough="0.7"),
+    settings_row(f"{ALL_SETTINGS} {OF_SETTINGS}", o.load_each_run, o.whole, thorough="0.7"),
     settings_row(interrupted(ALL_SETTINGS), "show {}", o.shown, thorough="0.7"),
-    settings_row(f"{ALL_SETTINGS} {interrupted(ALL_SETTINGS)} sizes overridden", o.report, o.reported, thorough="0.7"),
+    settings_row(f"{ALL_SETTINGS} {interrupted(ALL_SETTINGS)} {OF_SETTINGS}", o.report, o.reported, thorough="0.7"),
     settings_row("adamw evaluations epochs tokens sam_seconds budget asynchronous", o.load, o.as_trained),
-    settings_row(interrupted(f"{NEW_MEANING} {SAME_MEANING}"), o.resume_own_run, o.continued),
+    settings_row(interrupted(f"{NEW_MEANING} {SAME_MEANING} {NO_INTERVAL}"), o.resume_own_run, o.continued),
     settings_row(interrupted("adamw_cosine evaluations epochs tokens budget asynchronous"), "resume {}", o.continued),
-    settings_row(interrupted(NO_INTERVAL), o.resume_own_run, o.refused("interval")),
-    settings_row(NEW_MEANING, o.find_for_a_sweep, o.is_not_found),
-    settings_row(SAME_MEANING, o.find_for_a_sweep, o.is_found),
+    settings_row("weighted_optimum", o.load_each_run, o.whole_and_warned("optimum")),
+    settings_row(interrupted("weighted_optimum"), o.resume_own_run, o.refused("optimum")),
+    settings_row("named", o.call("named"), o.reused_only(*SAME_MEANING.split(), "sam_seconds")),  # timed anew
     settings_row("overridden", o.resume_without_last_trial, o.has_lost_run_again),
     settings_row("sizes", o.load_runs, o.has_sizes(6, 16)),
     # Sweeps, tunings and studies reuse their finished runs, and continue the others.

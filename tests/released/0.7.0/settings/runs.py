@@ -68,6 +68,11 @@ def sizes():
     return dsgd.sweep(task=ROWS, model="linear", batch_size=2, steps=1, topology=[nx.barbell_graph(3, 0), "ring"], out="sizes")
 
 
+def named():
+    names = [name for name in SETTINGS if name not in ("scheduler_epochs", "scheduler_rounds")]
+    return dsgd.sweep({name: runs()[name] for name in names}, "named")
+
+
 class Interrupt:
     def stepped(self, step):
         if step == 3:
@@ -82,7 +87,7 @@ def write_inputs():
 
 
 def write_runs():
-    """Write a finished and an interrupted folder of each run, the facts of its result, and two sweeps."""
+    """Write a finished and an interrupted folder of each run, the facts of its result, and three sweeps."""
     shown = {}
     for name in SETTINGS:
         shown[name] = facts(dsgd.train(runs()[name], out=name))
@@ -90,6 +95,7 @@ def write_runs():
             dsgd.train(runs()[name], out=f"interrupted_{name}", checkpoint_every=2, observers=[Interrupt()])
     Path("facts.json").write_text("{\n" + ",\n".join(f'"{name}": {json.dumps(one)}' for name, one in shown.items()) + "\n}\n")
     sizes()
+    named()
     subprocess.run([sys.executable, "-m", "dsgd", *OVERRIDES.split(), "--workers", "1"], check=True)
 
 

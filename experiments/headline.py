@@ -100,10 +100,7 @@ DEFINITIONS = {
 
 @dataclass(frozen=True)
 class Settings:
-    """What a preset fixes. The parts `cause` and `protocol` fine-tune a ResNet; `generalization` trains a CNN.
-
-    The models' parameters are settings of their own, since an override such as `model.weights` would reset the others.
-    """
+    """What a preset fixes. The parts `cause` and `protocol` fine-tune a ResNet; `generalization` trains a CNN."""
 
     seeds: int = 10
     seed: int = 100

@@ -107,7 +107,7 @@ def _overridden(content: Mapping[str, Any], overrides: Sequence[str]) -> tuple[d
         named.setdefault("model", {})  # without a name, it is the default model of the file's task
     original, _ = spelled_out(with_task_defaults(content))
     if task_defaults(given.get("task")) != task_defaults(content.get("task")):
-        original = without(original, *task_defaults(content.get("task")).keys() - content.keys())
+        original = without(original, *_left_to_task(content))
 
     changed = {name: original[name] for name in named if name in original and name in CHANGED_IN_PARTS}
     components, _ = attempted(_readers(changed))
@@ -237,9 +237,14 @@ def _run(typed: Mapping[str, Any]) -> Run:
     if problems:
         raise ConfigError(*problems)
     # `Run` fills in the task's defaults itself, so that they follow a later change of the task.
-    run = Run(**without(values, *task_defaults(typed.get("task")).keys() - typed.keys()))
+    run = Run(**without(values, *_left_to_task(typed)))
     vars(run)[NAMED] = named_paths(given)
     return run
+
+
+def _left_to_task(typed: Mapping[str, Any]) -> list[str]:
+    """Return the settings that a configuration leaves to the defaults of its task."""
+    return [name for name in task_defaults(typed.get("task")) if name not in typed]
 
 
 def _refusals(values: Mapping[str, Any]) -> list[str]:

@@ -41,15 +41,15 @@ def _without_replaced(overrides: Sequence[str]) -> list[str]:
     """Drop each parameter that a later value of its component sets again."""
     kept: list[str] = []
     for override in overrides:
-        inner = [earlier for earlier in kept if key_of(earlier).startswith(f"{key_of(override)}.")]
-        replaced = [earlier for earlier in inner if _sets(override, key_of(earlier))]
-        kept = [earlier for earlier in kept if earlier not in replaced]
+        kept = [earlier for earlier in kept if not _sets(override, key_of(earlier))]
         kept.append(override)
     return kept
 
 
 def _sets(override: str, path: str) -> bool:
     """Return True if an override's value has a key, as `gradient=sam` has `gradient.name`."""
+    if not path.startswith(f"{key_of(override)}."):
+        return False
     keys = path.split(".")
     try:
         node: Mapping[str, Any] = with_override({}, override)

@@ -268,8 +268,8 @@ def _with_named_code(words: Sequence[str], study_file: str | None) -> list[str]:
 
 def _overridden(words: Sequence[str], overrides: Sequence[str]) -> list[str]:
     """Append overrides to a stored command. As in a file, another `backend=` discards the stored `backend.device=`."""
-    stored = [word for word in words if key_of(word) == "backend"] or ["backend=local"]
-    replaced = tuple(f"{key_of(word)}." for word in overrides if word != stored[-1])
+    stored_backend = next((word for word in reversed(words) if key_of(word) == "backend"), "backend=local")
+    replaced = tuple(f"{key_of(word)}." for word in overrides if word != stored_backend)
     kept = [word for word in words if not ("=" in word and word.startswith(replaced))]
     return [*kept, *overrides] if words else []
 

@@ -169,7 +169,6 @@ class Warming(nn.Module):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:model")
 def test_a_checkpoint_that_cannot_be_taken_warns_and_ends_no_run(monkeypatch, capsys):
     with pytest.raises(KeyboardInterrupt):
         dsgd.sweep(runs := seeded([0], model=Warming), "out", checkpoint_every=2, observers=[Signals(5, signal.SIGINT)])

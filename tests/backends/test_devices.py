@@ -70,13 +70,20 @@ def test_processes_on_eight_gpus(machine, small, settings, count, carrier, last)
 )
 def test_the_command_takes_all_gpus_unless_it_is_told_otherwise(machine, word, backend):
     machine(9, 9)
-    assert on_all_gpus(load(None, ["task=digits", word])).backend == backend
+    assert on_all_gpus(load(None, ["task=digits", word]), 0).backend == backend
+
+
+@pytest.mark.parametrize(("workers", "backend"), [(0, LocalBackend()), (1, LocalBackend()), (2, ProcessesBackend(2))])
+def test_with_a_users_file_the_command_takes_one_gpu_unless_it_is_given_workers(machine, monkeypatch, workers, backend):
+    machine(9, 9, 9)
+    monkeypatch.setattr("dsgd.cli.train.run.carried", lambda: ("logged.py",))
+    assert on_all_gpus(load(None, ["task=digits"]), workers).backend == backend
 
 
 def test_on_an_imitated_windows_the_command_takes_one_of_several_gpus(machine, monkeypatch):
     machine(9, 9)
     monkeypatch.delattr("os.setsid")
-    assert on_all_gpus(load(None, ["task=digits"])).backend == LocalBackend()
+    assert on_all_gpus(load(None, ["task=digits"]), 0).backend == LocalBackend()
 
 
 def test_each_process_of_a_sweep_takes_another_gpu_and_none_an_old_one(machine, monkeypatch):

@@ -87,7 +87,7 @@ def test_all_rounds_of_a_tuning_share_workers(small, started):
 def test_a_resume_trains_all_sweeps_of_a_folder_on_the_same_workers(small, started, tmp_path):
     for seed in range(2):
         dsgd.sweep({f"seed {seed}": small(steps=1, seed=seed)}, tmp_path, progress=False)
-    resume_all(tmp_path, ["steps=2", "backend=processes", "backend.actors=2", "backend.device=cpu"], False, ())
+    resume_all(tmp_path, ["steps=2", "backend=processes", "backend.actors=2", "backend.device=cpu"], False, (), 0)
     assert len(started) == 2
 
 

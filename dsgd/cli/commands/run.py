@@ -92,7 +92,7 @@ def run(
     warn_of_changes(settings.content)
     if dry_run:
         dry_runs.show_run(config, as_json)
-        if on_all_gpus(config) is not config:
+        if on_all_gpus(config, workers) is not config:
             say("configuration and estimate are those of backend=local")
     else:
-        train(config, out, as_json, track or (), storage)
+        train(config, out, as_json, track or (), storage, workers)

@@ -30,6 +30,7 @@ from dsgd.storage.mirror import mirror_of, storage_option
 from dsgd.storage.run_folder import LONGER, SUMMARY, has_longer, read_history, steps_of
 from dsgd.study.analysis.selections import selection_fields
 from dsgd.study.run_store import sweep_of
+from dsgd.training.provenance.plugins import carried
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,12 +41,12 @@ if TYPE_CHECKING:
 
 @as_options()
 def train(
-    config: Config, out: Path | None, as_json: bool, track: Sequence[str] = (), storage: str | None = None
+    config: Config, out: Path | None, as_json: bool, track: Sequence[str], storage: str | None, workers: int
 ) -> None:
     """Train a new run, in the folder `out` or in one with its name."""
     refuse_taken(out)
     check_trackers(track)
-    config = on_all_gpus(config)
+    config = on_all_gpus(config, workers)
     check_machine(config.run, config.backend)
     warn_of_torch()
     warn_of_gpu(config.backend)
@@ -90,17 +91,25 @@ def go_on(
     _tell(resume(config, opened, Listeners(track), strict, other_version), folder, as_json)
 
 
-def on_all_gpus(config: Config) -> Config:
+def on_all_gpus(config: Config, workers: int) -> Config:
     """Return the configuration with a process for each GPU, if there are several and it names no backend.
 
-    Windows has no such processes.
+    There are at most so many `workers`, unless that is 0. Windows has no such processes.
     """
     check_backend(config.backend)
     device = declared(BackendTraits, config.backend).device
-    if config.names_backend or on_windows() or (count := min(config.run.n, len(gpus_of(device)))) < 2:
+    if config.names_backend or on_windows():
+        return config
+    count = min(config.run.n, len(gpus_of(device)))
+    if workers:
+        count = min(count, workers)
+    if count < 2:
+        return config
+    if carried() and not workers:  # each process would run the user's files again
+        output.say(f"with your Python files, the run uses one GPU; --workers {count} uses {count}")
         return config
     output.say(f"the run uses {count} GPUs, with a process for each; backend=local keeps it on one")
-    return replace(config, backend=ProcessesBackend(device=device))
+    return replace(config, backend=ProcessesBackend(actors=count if workers else 0, device=device))
 
 
 def _print_summary(summary: dict[str, Any], folder: Path, as_json: bool) -> None:

@@ -22,6 +22,7 @@ SCHEDULES = [
     {"warmup": 2},
     {"name": "torch", "kind": "StepLR", "options": {"step_size": 9}},
     Cosine(warmup=2),
+    pickle.loads(pickle.dumps(Cosine())),
     Warmup(Constant(), 2),
     STEP_LR,
     Warmup(STEP_LR, 2),

@@ -33,13 +33,21 @@ Options = dict[str, bool | int | float | str | list[int] | list[float] | tuple[f
 
 NUMBERS: dict[str, Callable[[Any], Any]] = {"bool": bool, "int": int, "float": float}
 SOME_LR = 1e-3
-# The `lr` of a schedule that was given none. It works as 0.1, but a run knows it by its identity, and replaces it.
-UNSET_LR = float("0.1")
 TRIAL_STEPS, TRIAL_SIDE = 7, 3
 OWN_LR = (
     "got a learning rate of the optimizer's own; expected that of the run, or a multiple of it: "
     "give the learning rate to the run, as lr=..., and not to the optimizer"
 )
+
+
+class _Unset(float):
+    """The `lr` of a schedule that was given none. It works as 0.1, but a run knows it by identity, and replaces it."""
+
+    def __reduce__(self) -> str:
+        return "UNSET_LR"
+
+
+UNSET_LR: float = _Unset(0.1)
 
 
 @dataclass(frozen=True)

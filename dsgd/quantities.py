@@ -19,6 +19,7 @@ from typing import Any, Literal
 
 HIGHER, LOWER = 1, -1
 # The columns that count the progress of a run beside its steps, each with the setting that gives a length in it.
+ALIKE_LENGTHS = 1.1  # the largest ratio of the lengths of runs that are compared as equally long
 UNITS = {"epoch": "epochs", "round": "rounds", "tokens": "tokens"}
 BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
 BEST = "best."  # before a column's name: its value at the best step

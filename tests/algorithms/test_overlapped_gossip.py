@@ -164,7 +164,7 @@ def test_the_timeline_before_during_and_after_training(case, tmp_path):
     assert dsgd.clock(run).seconds.tolist() == seconds
     assert [row["simulated_seconds"] for row in dsgd.train(run, out=tmp_path / "run").history] == seconds
     assert dsgd.clock(tmp_path / "run").seconds.tolist() == seconds
-    assert [timed(case, seconds=seconds[6] - less).steps for less in (0, 0.5)] == [6, 5]
+    assert [timed(case, seconds=seconds[6] - less, whole_rounds=False).steps for less in (0, 0.5)] == [6, 5]
 
 
 def test_running_statistics_are_not_overlapped(small):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import UNJUDGED, Symptom, count_symptoms, with_unjudged
 from dsgd.errors import bad_value
-from dsgd.quantities import BEST, HIGHER, LOWER, number_in
+from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, UNITS, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.math_labels import relabelled
 from dsgd.reports.network_labels import computing_notes
@@ -174,7 +174,9 @@ def table(
 
     compared, among = _compared(grid, layout)
     directions = _directions(means, layout, bool(costs))
-    mean_blocks, far_seeds = _mean_blocks(grid, zip(means, directions, strict=True), among, layout)
+    length_notes = _length_notes(grid.arms, selections) if means else []
+    marked = [] if length_notes else among  # a longer run would win by its length
+    mean_blocks, far_seeds = _mean_blocks(grid, zip(means, directions, strict=True), marked, layout)
     blocks = mean_blocks + _cost_blocks(grid, costs, among, layout)
     if not any(entry.best for entry in _entries_of(blocks)):
         compared = ""
@@ -199,6 +201,7 @@ def table(
     if costs:
         notes += notes_on(grid.histories, costs, bool(layout.spread))
     notes += _network_notes(grid.arms, outcomes, networks)
+    notes += length_notes
     notes += _stopping_notes(grid.arms, means, selections)
     notes += _failure_notes(run_symptoms, unsupported)
 
@@ -534,6 +537,22 @@ def _network_notes(arms: Arms, outcomes: Sequence[Outcome], networks: Networks) 
     distinct = {*names} - {""}
     notes = [f"The seconds are simulated on the network {distinct.pop()}."] if len(distinct) == 1 else []
     return notes + computing_notes(names)
+
+
+def _length_notes(arms: Arms, selections: Mapping[Key, Selection] | None) -> list[str]:
+    """State the lengths of runs that share a budget, if whole communication rounds have made them differ much."""
+    if any(name in arms.names for name in LENGTHS):
+        return []
+    ends = []
+    for key, rows in zip(arms.keys, arms.histories, strict=True):
+        has_stopped = selections and selections.get(key, Selection()).stopped
+        if rows and "diverged" not in rows[-1] and not has_stopped:
+            ends.append(rows[-1])
+    for unit in ("epoch", "tokens"):
+        lengths = [row[unit] for row in ends if unit in row]
+        if lengths and max(lengths) > ALIKE_LENGTHS * min(lengths):
+            return [f"The runs differ in length, from {min(lengths):.3g} to {max(lengths):.3g} {UNITS[unit]}."]
+    return []
 
 
 def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Key, Selection] | None) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property
 
@@ -9,7 +10,7 @@ from dsgd.algorithms import AlgorithmTraits
 from dsgd.gossip.links import Links, Moment, Round, round_of
 from dsgd.gossip.links.one_way import Places
 from dsgd.training.recipe.learning_rates import LearningRate, Warmup, without_warmup
-from dsgd.training.recipe.torch_scheduler import is_per_round
+from dsgd.training.recipe.torch_scheduler import OwnScheduler, TorchScheduler, is_per_round
 from topologies import MixingMatrix, Periodic, PostLocal, sums_of
 from topologies.schedules import Schedule
 from topologies.stochasticity import Sums
@@ -85,6 +86,18 @@ def with_round_ends(schedule: LearningRate, local_steps: int, steps: int) -> Lea
         return schedule
     in_steps = scheduler.in_steps(lambda rounds: int(rounds) * local_steps, steps)
     return replace(schedule, schedule=in_steps) if isinstance(schedule, Warmup) else in_steps
+
+
+def held_after(schedule: LearningRate, steps: int, epoch_end: Callable[[float], int]) -> LearningRate:
+    """Let a torch scheduler keep its rate after the `steps` of a budget, for which its user has chosen its length.
+
+    Return any other schedule as it is. `epoch_end(k)` is the step that completes epoch k.
+    """
+    scheduler = without_warmup(schedule)
+    if not isinstance(scheduler, TorchScheduler | OwnScheduler) or scheduler.interval not in (None, "step", "epoch"):
+        return schedule
+    held = scheduler.in_steps(epoch_end if scheduler.in_epochs else int, steps)
+    return replace(schedule, schedule=held) if isinstance(schedule, Warmup) else held
 
 
 def has_pauses(topology: Schedule) -> bool:

@@ -14,7 +14,7 @@ from dsgd.training.settings.changed_run import OUTLASTING
 from dsgd.training.settings.dotted_keys import BARE as BARE
 from dsgd.training.settings.dotted_keys import mapping_at, with_value
 from dsgd.training.settings.length import ALTERNATIVES
-from dsgd.training.settings.parameters import as_mapping
+from dsgd.training.settings.parameters import as_mapping, empties, has_other_kind, without
 
 
 def with_overrides(config: Mapping[str, Any], overrides: Sequence[str]) -> tuple[dict[str, Any], list[str]]:
@@ -92,10 +92,14 @@ def _merged(old: Any, new: Any, path: str) -> Any:
         return new
     if isinstance(old, str) and isinstance(new, str):
         return new
+    if "." in path and empties(old, new):
+        return new
     bare = BARE.get(path, "name")
     kept, changes = as_mapping(old, bare), as_mapping(new, bare)
     has_other_name = bare == "name" and bare in kept and changes.get(bare, kept[bare]) != kept[bare]
     if has_other_name:
         kept = {key: value for key, value in kept.items() if key in OUTLASTING.get(path, ())}
+    if kept.get("name") == "torch" and has_other_kind(changes, kept.get("kind")):
+        kept = without(kept, "options")
     merged = kept | {key: _merged(kept.get(key), value, f"{path}.{key}") for key, value in changes.items()}
     return new if merged == changes else merged

@@ -113,6 +113,14 @@ def test_what_cannot_be_swept_is_refused_and_leaves_nothing(dsgd_command, tmp_pa
     assert any(start in line and end.split(".*")[-1] in line for line in err.splitlines()), err
 
 
+def test_a_graph_beside_the_files_schedule_is_refused_with_the_sweep_that_varies_it(dsgd_command, tmp_path):
+    (tmp_path / "matching.yaml").write_text("{task: digits, model: linear, n: 4, steps: 2, topology: random_matching}")
+    status, _, err = dsgd_command("run", "matching.yaml", "topology=ring,random_matching")
+    remedy = "topology.schedule=static,random_matching"
+    assert (status, err.split()[-1]) == (2, remedy)
+    assert dsgd_command("run", "matching.yaml", remedy, "--workers", "1")[0] == 0
+
+
 def test_a_folder_that_is_no_sweeps_is_refused(dsgd_command, tmp_path):
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine" / "notes").write_text("keep")

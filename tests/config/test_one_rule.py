@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import networkx as nx
 import pytest
+from torch import nn
 
 import dsgd
 from dsgd.config import load
@@ -108,6 +109,68 @@ def test_a_backend_keeps_its_parameters_unless_another_is_named():
     file = {"task": "digits", "backend": {"name": "processes", "actors": 2}}
     assert load(file, ["backend=processes"]).backend.actors == 2
     assert load(file, ["backend=local"]).backend == load({"task": "digits"}).backend
+
+
+TORCH = {
+    "optimizer": {"name": "torch", "kind": "SGD", "options": {"momentum": 0.9}},
+    "learning_rate": {"name": "torch", "lr": 0.3, "kind": "StepLR", "options": {"step_size": 2}, "interval": "epoch"},
+}
+GROUPED = {"name": "grouped", "parameters": ["*bias"], "rest": TORCH["optimizer"]}
+
+
+def changed_everywhere(file, words):
+    """Return the run that overrides, `with_settings` and `replace` agree on."""
+    settings = {key: read_text(text, key) for key, _, text in (word.partition("=") for word in words)}
+    file = {"task": "digits", **file}
+    run = dsgd.load_config(file, words)
+    assert run == dsgd.load_config(file).with_settings(**settings) == replace(dsgd.load_config(file), **settings)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("words", "options"),
+    [
+        (["optimizer={name: torch, kind: RMSprop}"], {}),
+        (["optimizer.kind=Adam", "optimizer.options.eps=0.1"], {"eps": 0.1}),
+        (["optimizer.options={}"], {}),
+        (["optimizer={name: torch, options: {}}"], {}),
+        (["optimizer.kind=sgd"], {"momentum": 0.9}),
+        (["optimizer.options.nesterov=true"], {"momentum": 0.9, "nesterov": True}),
+    ],
+)
+def test_options_stay_unless_the_kind_changes_or_they_are_emptied(words, options, unchecked):
+    assert changed_everywhere(TORCH, words).optimizer.options == options
+    inside = [word.replace("optimizer", "optimizer.rest") for word in words]
+    assert changed_everywhere({"optimizer": GROUPED}, inside).optimizer.rest.options == options
+
+
+def test_another_kind_of_scheduler_keeps_the_rate_the_warmup_and_the_interval(unchecked):
+    file = {"learning_rate": TORCH["learning_rate"] | {"warmup": 3}}
+    run = changed_everywhere(file, ["learning_rate={name: torch, kind: ExponentialLR, options: {gamma: 0.9}}"])
+    expected = file["learning_rate"] | {"kind": "ExponentialLR", "options": {"gamma": 0.9}}
+    assert run.learning_rate == dsgd.Run(learning_rate=expected).learning_rate
+
+
+@pytest.mark.parametrize("later", ["optimizer={kind: Adam}", "optimizer.options={}"])
+def test_a_later_override_removes_the_options_of_an_earlier_one(later, unchecked):
+    words = ["optimizer={name: torch, kind: SGD, options: {momentum: 0.9}}", later]
+    assert dsgd.load_config({"task": "digits"}, words).optimizer.options == {}
+
+
+def test_an_empty_mapping_clears_an_argument_of_a_users_model():
+    def network(config):
+        return nn.Sequential(nn.Flatten(), nn.Linear(64, 10, **config))
+
+    run = dsgd.Run(model={"name": network, "config": {"bias": False}})
+    assert run.with_settings(**{"model.config": {}}).model.arguments == {"config": {}}
+
+
+@pytest.mark.parametrize(("old", "new"), [("step_time", "gradient_time"), ("gradient_time", "step_time")])
+@pytest.mark.parametrize("name", ["lan", "custom"])
+def test_one_computing_time_replaces_the_other(name, old, new, unchecked):
+    network = {"name": name, "latency": "7 ms"}
+    run = changed_everywhere({"network": network | {old: "3 ms"}}, [f"network.{new}=5ms"])
+    assert run.network == dsgd.Run(network=network | {new: "5ms"}).network
 
 
 def test_swept_values_keep_the_values_of_the_file():

@@ -38,6 +38,7 @@ from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob, Swept
+from dsgd.training.settings.registry import name_of
 from dsgd.training.validation.graph_sizes import check_graph_sizes
 
 if TYPE_CHECKING:
@@ -134,13 +135,18 @@ def _for_one_part(problem: Problem, sweep: Sweep) -> str:
 
 
 def _refuse_equal(points: Sequence[Point]) -> None:
-    seen: dict[str, str] = {}
+    seen: dict[str, Point] = {}
     for point in points:
-        if (other := seen.setdefault(repr(point.config.run), point.label)) != point.label:
-            raise ConfigError(
-                f"got {other} and {point.label}, which are the same run; expected different runs: another override "
-                "sets the same parameter"
-            )
+        if (other := seen.setdefault(repr(point.config.run), point)).label != point.label:
+            got = f"{other.label} and {point.label}, which are the same run"
+            raise ConfigError(f"got {got}; expected different runs: {_why_equal(other, point)}")
+
+
+def _why_equal(first: Point, second: Point) -> str:
+    schedule = name_of(first.config.run.topology)
+    if schedule != "static" and schedule in (first.choice.get("topology"), second.choice.get("topology")):
+        return f"a graph keeps the schedule {schedule}; to vary it, give topology.schedule=static,{schedule}"
+    return "these values leave the same settings, or another override sets the same parameter"
 
 
 def job_of(settings: TypedSettings, points: Sequence[Point], skipped: Sequence[Mapping[str, Any]]) -> SweepJob:

@@ -11,8 +11,8 @@ from dsgd.data.download import Downloadable, may_download
 from dsgd.errors import KnobError
 from dsgd.models.own import Own as OwnModel
 from dsgd.training.recipe.lr_scaling import LrScaling
-from dsgd.training.recipe.torch_optim import OwnOptimizer
-from dsgd.training.recipe.torch_scheduler import OwnScheduler
+from dsgd.training.recipe.torch_optim import OwnOptimizer, TorchOptimizer
+from dsgd.training.recipe.torch_scheduler import OwnScheduler, TorchScheduler
 from dsgd.training.settings.dotted_keys import with_value
 from dsgd.training.settings.early_stopping import EarlyStopping
 from dsgd.training.settings.parts import PLAIN, default_of, part
@@ -20,6 +20,7 @@ from dsgd.training.settings.problems import refuse_key
 from dsgd.training.settings.registry import PARTS, name_of
 from dsgd.training.settings.user_arguments import BoundLoss, BoundModel
 from topologies.arguments import about
+from topologies.networks import Custom
 
 
 def without(mapping: Mapping[str, Any], *keys: str) -> dict[str, Any]:
@@ -80,14 +81,15 @@ def change_part(old: Any, given: Any, path: str) -> Any:
     if isinstance(old, tuple):
         raise KnobError(f"{path}.{min(changes)}", f"got it for a list; expected {path} as a whole")
 
-    mapping = mapping_of(old)
+    displaced = _displaced(old, changes)
+    mapping = without(mapping_of(old), *displaced)
     if isinstance(old, Downloadable) and type(old) in PARTS and may_download(old):
         mapping["download"] = True
     if callable(function := changes.get("name", mapping.get("name"))) and not is_dataclass(type(function)):
         return _change_object(function, without(_merge(mapping, changes), "name"), path)
     for key, value in changes.items():
-        inner = mapping.get(key, getattr(old, key, None))
-        mapping[key] = change_part(inner, value, f"{path}.{key}")
+        inner = None if key in displaced else mapping.get(key, getattr(old, key, None))
+        mapping[key] = value if empties(inner, value) else change_part(inner, value, f"{path}.{key}")
     is_users = not isinstance(mapping.get("name"), PLAIN)
     return _change_object(mapping["name"], without(mapping, "name"), path) if is_users else mapping
 
@@ -108,9 +110,29 @@ def with_preset_components(preset: Any, changes: Mapping[str, Any]) -> dict[str,
     return nested
 
 
+def empties(old: Any, new: Any) -> bool:
+    """Return True for `{}` in place of a parameter's mapping that is no component, such as `options`."""
+    return isinstance(old, Mapping) and "name" not in old and isinstance(new, Mapping) and not new
+
+
+def has_other_kind(changes: Mapping[str, Any], kind: Any) -> bool:
+    """Return True if changes name another class of torch than `kind`. Letter case does not count."""
+    return str(changes.get("kind", kind)).lower() != str(kind).lower()
+
+
+def _displaced(old: Any, changes: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the parameters of a component that do not outlast the changes of others."""
+    if isinstance(old, TorchOptimizer | TorchScheduler) and has_other_kind(changes, old.kind):
+        return ("options",)
+    times = ("step_time", "gradient_time")
+    if isinstance(old, Custom) and any(changes.get(name) is not None for name in times):
+        return times
+    return ()
+
+
 def _merge(old: Any, new: Any) -> Any:
     """Merge the arguments of a user's function, in which a mapping is no component."""
-    if not (isinstance(old, Mapping) and isinstance(new, Mapping)):
+    if not (isinstance(old, Mapping) and isinstance(new, Mapping) and new):
         return new
     return {**old, **{key: _merge(old.get(key), value) for key, value in new.items()}}
 

@@ -55,8 +55,8 @@ def test_the_later_word_counts():
         (["name=a,b"], "name: got 2 values"),
         (["seed=01,2"], "seed: got 01"),
         (
-            [f"seed={','.join(map(str, range(500)))}", "topology.n=4,8,16"],
-            "500 of seed x 3 of topology.n: got 1,500 runs",
+            [f"seed={','.join(map(str, range(500)))}", f"topology.n={','.join(map(str, range(2, 302)))}"],
+            "seed: got 150,000 runs",
         ),
     ],
 )

@@ -309,7 +309,8 @@ COMPLETE = "topology.graph=complete algorithm="
 )
 def test_weight_diversity_warns_once_exactly_where_it_is_plain_sgd(overrides):
     overrides = f"topology.n=4 steps=6 dtype=float64 model.widths=[4] gradient=weight_diversity {overrides}"
-    (said, end), (_, of_plain) = warned(overrides), warned(f"{overrides} gradient=plain")
+    plain = " ".join(word for word in overrides.split() if not word.startswith("gradient."))
+    (said, end), (_, of_plain) = warned(overrides), warned(f"{plain} gradient=plain")
     assert len(said) == (float((end - of_plain).abs().max()) < 1e-12)
     assert all("plain SGD" in one and f"gradient={NAME}" in one for one in said)
 

@@ -1,7 +1,7 @@
 """A study whose runs train nothing, and a backend that counts them."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 import torch
@@ -23,9 +23,11 @@ class FakeRun:
     graph: str
     seed: int
     steps: int = 10
+    whole_rounds: bool = field(default=True, kw_only=True)
 
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
     pretraining, metrics = Run(n=4).pretraining, ()
+    epochs, tokens, learning_rate = None, None, Run(n=4).learning_rate
     local_steps, rounds, local_epochs = 1, None, None
     batch_size, gradient, twins = 32, Run(n=4).gradient, ()
     algorithm, scheme, loss = Run(n=4).algorithm, Run(n=4).scheme, Run(n=4).loss

@@ -23,6 +23,6 @@ def test_every_default_is_recorded():
 @pytest.mark.parametrize("folder", FINISHED, ids=lambda path: path.parts[-3])
 def test_a_later_setting_is_a_difference_only_with_another_value(folder):
     then = read_record(folder).config
-    now = dsgd.load(folder).run.describe() | then
+    now = dsgd.load(folder).run.with_settings(whole_rounds=False).describe() | then  # its first default
     assert differences([then, now])[0] == {}
     assert differences([then, now | {"all_reduce": True}])[0] == {"all_reduce": [False, True]}

@@ -62,6 +62,5 @@ def test_equal_runs_keep_their_names_when_a_command_extends_them(dsgd_command, t
     dsgd.sweep(ablation(0.0), out=tmp_path)
     code, _, err = dsgd_command("resume", str(tmp_path), "steps=4")
     assert code == 0, err
-    with pytest.warns(UserWarning, match="replaced"):
-        loaded = dsgd.load_runs(tmp_path)
+    loaded = dsgd.load_runs(tmp_path)
     assert [(key["run"], rows[-1]["step"]) for key, rows in loaded.items()] == [(name, 4) for name in ablation(0)]

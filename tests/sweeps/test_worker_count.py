@@ -149,7 +149,7 @@ def test_files_that_load_only_once_stop_the_workers_that_were_asked_for(spawned,
 
 
 @pytest.fixture
-def pools(monkeypatch):
+def pools(monkeypatch, own_parts):
     """The sizes of the pools that commands ask for, on two cores where processes always pay. None of them starts."""
     sizes = []
 
@@ -157,6 +157,7 @@ def pools(monkeypatch):
         sizes.append(arguments[-1])
         raise pool.NoWorker(pool.LOST)
 
+    plugins._CARRIED.clear()  # as in a new process
     monkeypatch.setenv("DSGD_MEMORY", "off")
     monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
     monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
@@ -221,6 +222,7 @@ def test_a_resumed_sweep_starts_processes_only_on_request(pools, dsgd_command, o
 
 
 def test_only_a_long_wait_names_the_option(tmp_path, own_parts):
+    plugins._CARRIED.clear()  # as in a new process
     for steps, is_long in ((10, False), (10**5, True)):
         assert is_long_wait([[dsgd.Run(n=4, steps=steps, seed=seed)] for seed in range(2)]) == is_long
     short, long = (Cost(2, 2, 10, 3, 4, seconds=seconds) for seconds in (2.0, 60.0))

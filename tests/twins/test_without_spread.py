@@ -104,7 +104,7 @@ def run_of(settings):
 
 
 def with_the_same_examples(run):
-    return replace(run, task=run.task.data, batch_size="full")
+    return replace(run, task=Task(run.task.data), batch_size="full")
 
 
 def assert_twins_are_the_run(run, evaluated=TWINS):

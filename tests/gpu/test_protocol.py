@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd.training import Constant
 from tests.helpers.host import train_on_both
 from tests.helpers.protocol import assert_equals_plain_loop, preset_run
 from tests.helpers.rows import near
@@ -21,7 +22,7 @@ def test_its_steps_equal_a_plain_loop_of_the_protocol(tmp_path, monkeypatch):
 @pytest.mark.filterwarnings("ignore:task.partition", "ignore:loss rose")
 def test_a_run_measures_what_it_does_on_a_cpu(method, n, tmp_path, monkeypatch):
     run = preset_run(method, narrow_weights(tmp_path, monkeypatch)[0])
-    run = replace(run, topology={"graph": "ring", "n": n}, steps=2, learning_rate=0.08)
+    run = replace(run, topology={"graph": "ring", "n": n}, steps=2, learning_rate=Constant(0.08))
     on_gpu, on_cpu = (result.history for result in train_on_both(run))
     assert on_gpu[0] == near(on_cpu[0], rel=1e-6)
     assert on_gpu[-1]["test_loss_mean_model"] == pytest.approx(on_cpu[-1]["test_loss_mean_model"], rel=1e-6)

@@ -225,7 +225,7 @@ def check_tables(copy, results):
         assert tables
         for rows in tables.values():
             assert any(row <= rows[-1].items() for row in stored)
-        is_regression = "test_loss_mean_model" in rows[-1] and "test_accuracy_mean_model" not in rows[-1]
+        is_regression = "test_loss_mean_model" in rows[-1] and rows[-1].get("test_accuracy_mean_model") is None
         assert copy.succeed(f"table {folder} --y test_loss" if is_regression else f"table {folder}")
 
 

@@ -768,6 +768,11 @@ def has_third_order(copy, attempt):
     assert json.loads(attempt.succeeded())["slopes"]["residual"] == pytest.approx(3, abs=0.1)
 
 
+def has_fourth_order(copy, attempt):
+    """Two replicas deviate in opposite directions, so the third order cancels."""
+    assert json.loads(attempt.succeeded())["slopes"]["residual"] == pytest.approx(4, abs=0.1)
+
+
 def clock_on_mobile(copy):
     return dsgd.clock(copy.path, {"name": "mobile", "step_time": "36 ms"})
 

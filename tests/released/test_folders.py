@@ -236,7 +236,7 @@ TABLE = [
     data_row(interrupted("lags spellings"), "resume {}", o.refused(WARM_START)),
     data_row(interrupted("ids"), "resume {}", o.refused("task.without")),
     data_row(interrupted("other_clients"), "resume {}", o.refused("other names")),
-    data_row("ids", "probe {} --json", o.has_third_order, thorough="0.7"),
+    data_row("ids", "probe {} --json", o.has_fourth_order, thorough="0.7"),
     data_row(" ".join([*WRONG_DATA, KEPT_DATA]), o.find_for_a_sweep, o.is_not_found),
     data_row("source", o.find_for_a_sweep, o.is_found),
     # A run keeps the learning rate, steps, evaluations and seconds that it had, and counts only as that run.

@@ -138,8 +138,8 @@ def test_later_calls_keep_names_and_order(dsgd_command):
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:out. its commands")
 def test_one_name_never_pools_two_graphs():
-    sweep(dsgd.named(a=GRAPHS["hubs"], b="ring"), seed=[0])
-    sweep(dsgd.named(a=GRAPHS["caves"], b="ring"), seed=[1])
+    sweep(dsgd.named(a=GRAPHS["hubs"], b={"graph": "ring", "n": 4}), seed=[0])
+    sweep(dsgd.named(a=GRAPHS["caves"], b={"graph": "ring", "n": 4}), seed=[1])
     assert len(dsgd.load_runs("out").tabulate().rows) == 3
 
 

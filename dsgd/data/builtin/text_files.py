@@ -22,7 +22,7 @@ from dsgd.ensemble.resources import host_memory
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.texts import encoding_of
 
-OTHER_ENDINGS = {".npy": 'write the tokens by array.astype("uint16").tofile("tokens.bin")'}
+OTHER_ENDINGS = {".npy": 'if all tokens are below 65,536, write them by array.astype("uint16").tofile("tokens.bin")'}
 OTHER_ENDINGS |= dict.fromkeys((".gz", ".bz2", ".xz", ".zst", ".zip"), "unpack it first")
 SHARD_MAGIC, SHARD_HEADER = 20240520, 1024  # a shard's first int32, and the bytes before its tokens
 CHUNK = 2**22  # characters that are decoded at once

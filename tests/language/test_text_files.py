@@ -55,15 +55,10 @@ def test_each_format_gives_the_texts_windows(name, content, tmp_path, monkeypatc
     ("name", "content", "cause"),
     [
         ("a.txt.gz", b"\x1f\x8b\x08", "a .gz file.*unpack it"),
-        ("tokens.npy", b"\x93NUMPY", "a .npy file.*tofile"),
         ("latin.txt", TEXT.encode("latin-1"), "not UTF-8 .it may be Latin-1"),
         ("unmarked.txt", b"a\0b\0" * 100, "NUL characters"),
         ("short.txt", TEXT[:80].encode(), "80 characters; expected more than 80"),
         ("empty.txt", b"", "0 characters"),
-        ("empty.bin", b"", "0 tokens"),
-        ("odd.bin", bytes(range(255)), "an odd number of bytes"),
-        ("large.bin", np.array([100_000, *IDS], "<u4").tobytes(), "as in int32 or int64"),
-        ("wide.bin", IDS.astype("<i8").tobytes(), "as in int32 or int64"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

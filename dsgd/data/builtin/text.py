@@ -23,6 +23,7 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.builtin.text_files import FileWindows, read_windows
+from dsgd.data.builtin.token_files import TOKEN_ENDINGS, dtype_name
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
 from dsgd.data.representatives import Order, source_of
@@ -112,8 +113,9 @@ class Text:
     - `context`: the tokens of a window
     - `train_size`, `test_size`: the number of windows, taken evenly from each domain; of a file, at most so many
     - `labels`: the character after the "last" position, or after "each" one, for the model gpt; a file has "each"
-    - `file`: UTF-8 text, whose characters are the tokens, or uint16 tokens in a .bin file; in place of `domain`
+    - `file`: UTF-8 text, whose characters are the tokens, or token ids in a .npy or .bin file; in place of `domain`
     - `test_file`: a second file of the same format, as the test set
+    - `token_dtype`: the NumPy type in which a .bin file without a header was written; by default uint16
     """
 
     domain: str = "prose"
@@ -123,6 +125,7 @@ class Text:
     labels: Literal["last", "each"] = "last"
     file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
     test_file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
+    token_dtype: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
 
     @property
     def _order(self) -> Order:
@@ -142,6 +145,10 @@ class Text:
                 raise bad_value(name, getattr(self, name), "at least 1 window")
         if self.test_file is not None and not reads_file(self):
             raise bad_value("test_file", self.test_file, "a file too, or no test_file")
+        if self.token_dtype is not None:
+            if Path(self.file or "").suffix.lower() not in TOKEN_ENDINGS:
+                raise bad_value("token_dtype", self.token_dtype, "a .bin file too, or no token_dtype")
+            vars(self).update(token_dtype=dtype_name(self.token_dtype))
 
     def load(self) -> DataSet:
         """Load the windows, x (N, context) tokens as float32 and y (N,) or (N, context).
@@ -176,7 +183,9 @@ def _prepare_file(text: Text) -> None:
 
 def windows_of(text: Text) -> FileWindows:
     """Read the windows of a task with a `file`, or take them from memory."""
-    return read_windows(text.file, text.test_file, text.context, text.train_size, text.test_size, versions_of(text))
+    return read_windows(
+        text.file, text.test_file, text.context, text.train_size, text.test_size, text.token_dtype, versions_of(text)
+    )
 
 
 @lru_cache(maxsize=16)

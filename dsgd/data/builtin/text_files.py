@@ -1,7 +1,4 @@
-"""Cut a UTF-8 text or a file of uint16 tokens into windows that do not overlap, without holding the file in memory.
-
-Source of the formats: `prepare.py` of Karpathy's nanoGPT, and the shards of llm.c and modded-nanogpt.
-"""
+"""Cut a UTF-8 text or a file of tokens into windows that do not overlap, without holding the file in memory."""
 
 from __future__ import annotations
 
@@ -12,8 +9,8 @@ from functools import lru_cache
 from pathlib import Path
 
 import numpy as np
-import numpy.typing as npt
 
+from dsgd.data.builtin.token_files import TOKEN_ENDINGS, Integers, open_tokens
 from dsgd.data.changes import Versions
 from dsgd.data.described import Description
 from dsgd.data.encoding import Encoding
@@ -22,32 +19,25 @@ from dsgd.ensemble.resources import host_memory
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.texts import encoding_of
 
-OTHER_ENDINGS = {".npy": 'if all tokens are below 65,536, write them by array.astype("uint16").tofile("tokens.bin")'}
-OTHER_ENDINGS |= dict.fromkeys((".gz", ".bz2", ".xz", ".zst", ".zip"), "unpack it first")
-SHARD_MAGIC, SHARD_HEADER = 20240520, 1024  # a shard's first int32, and the bytes before its tokens
+PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".zst", ".zip")
 CHUNK = 2**22  # characters that are decoded at once
 CODE_POINTS = 0x110000
 BYTES_PER_TOKEN = 12  # of a float32 input and an int64 label
-INSPECTED_TOKENS = 1024
-WIDE_ZEROS = 0.75  # of the upper halves of 32-bit tokens; even a large vocabulary has its frequent tokens first
-
-Integers = npt.NDArray[np.integer]
 
 
 @dataclass(frozen=True)
 class _TokenFile:
-    """A file of `length` uint16 tokens behind a `header` of so many bytes."""
+    """A file of mapped `tokens`."""
 
     path: Path
-    header: int
-    length: int
+    tokens: Integers
+
+    @property
+    def length(self) -> int:
+        return len(self.tokens)
 
     def windows(self, starts: Iterable[int], width: int) -> Iterator[Integers]:
-        # The pages of a memory map would count as the process's memory.
-        with self.path.open("rb", buffering=0) as file:
-            for start in starts:
-                file.seek(self.header + 2 * start)
-                yield np.frombuffer(file.read(2 * width), "<u2")
+        return (self.tokens[start : start + width] for start in starts)
 
 
 @dataclass(frozen=True)
@@ -91,7 +81,13 @@ class FileWindows:
 
 @lru_cache(maxsize=2)
 def read_windows(
-    file: str, test_file: str | None, context: int, train_size: int, test_size: int, versions: Versions
+    file: str,
+    test_file: str | None,
+    context: int,
+    train_size: int,
+    test_size: int,
+    token_dtype: str | None,
+    versions: Versions,
 ) -> FileWindows:
     """Read at most `train_size` and `test_size` evenly spaced windows.
 
@@ -103,7 +99,7 @@ def read_windows(
     paths = {"file": Path(file)}
     if test_file is not None:
         paths["test_file"] = Path(test_file)
-    files, characters = _open_files(paths)
+    files, characters = _open_files(paths, token_dtype)
     spans = _split(files, context)
 
     available = [span.count_windows(context) for span in spans]
@@ -141,16 +137,16 @@ def read_windows(
     return FileWindows(data, available[0])
 
 
-def _open_files(paths: dict[str, Path]) -> tuple[Sequence[_TokenFile | _TextFile], str]:
+def _open_files(paths: dict[str, Path], token_dtype: str | None) -> tuple[Sequence[_TokenFile | _TextFile], str]:
     """Return the files for these parameters, and the sorted characters of texts; none for tokens."""
     for key, path in paths.items():
         if not path.is_file():
             raise bad_value(key, str(path), "a file that exists")
-    are_tokens = {path.suffix.lower() == ".bin" for path in paths.values()}
+    are_tokens = {path.suffix.lower() in TOKEN_ENDINGS for path in paths.values()}
     if len(are_tokens) > 1:
-        raise bad_value("test_file", str(paths["test_file"]), "the format of file: two texts, or two .bin files")
+        raise bad_value("test_file", str(paths["test_file"]), "the format of file: two texts, or two files of tokens")
     if True in are_tokens:
-        return [_open_tokens(key, path) for key, path in paths.items()], ""
+        return [_TokenFile(path, open_tokens(key, path, token_dtype)) for key, path in paths.items()], ""
 
     histograms = [_count_characters(key, path) for key, path in paths.items()]
     occurs = np.any(histograms, axis=0)
@@ -161,25 +157,12 @@ def _open_files(paths: dict[str, Path]) -> tuple[Sequence[_TokenFile | _TextFile
     return files, "".join(map(chr, np.flatnonzero(occurs)))
 
 
-def _open_tokens(key: str, path: Path) -> _TokenFile:
-    size = path.stat().st_size
-    if size % 2:
-        raise KnobError(key, f"got {path} with an odd number of bytes, {size:,}; expected uint16 tokens of two bytes")
-    is_shard = SHARD_MAGIC in np.fromfile(path, "<i4", 1)
-    header = SHARD_HEADER if is_shard else 0
-    first = np.fromfile(path, "<u2", INSPECTED_TOKENS, offset=header)
-    if len(first) > 1 and np.mean(first[1::2] == 0) > WIDE_ZEROS:
-        got = f"{path}, in which nearly every second token is 0, as in int32 or int64"
-        raise KnobError(key, f"got {got}; expected uint16 tokens, as written by tokens.astype('uint16').tofile(path)")
-    return _TokenFile(path, header, max(0, size - header) // 2)
-
-
 def _count_characters(key: str, path: Path) -> Integers:
     """Return the number of times that each code point occurs in a text."""
     counts = np.zeros(CODE_POINTS, np.int64)
-    wanted = "text saved as UTF-8, or uint16 tokens in a .bin file"
-    if remedy := OTHER_ENDINGS.get(path.suffix.lower()):
-        raise KnobError(key, f"got {path}, a {path.suffix} file; expected {wanted}: {remedy}")
+    wanted = "text saved as UTF-8, or tokens in a .npy or .bin file"
+    if path.suffix.lower() in PACKED_ENDINGS:
+        raise KnobError(key, f"got {path}, a {path.suffix} file; expected {wanted}: unpack it first")
     try:
         for chunk in _chunks(path):
             counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import Criterion, Network, network
-from dsgd.ensemble.kernels.criteria import padded
+from dsgd.ensemble.kernels.criteria import losses_of, padded
 from dsgd.ensemble.kernels.draws import Pass
 from dsgd.ensemble.kernels.two_layer import TwoLayerByHand
 from dsgd.ensemble.params import Params
@@ -142,6 +142,21 @@ class Batch:
         """Return the examples' losses without their weights, and how right each prediction is, both (rows, B)."""
         outputs, y = self._outputs(p, self.network.arithmetic.micro_batch_size), self._labels(p)
         return self.network.criterion_of(outputs, y), self.network.hits(outputs, self.y)
+
+    def cross_entropies(self, p: Params) -> tuple[Tensor, Tensor]:
+        """Return the examples' losses without their weights, and their plain cross-entropies, both (rows, B).
+
+        The loss stands for the cross-entropy if a module returns it without the logits.
+        """
+        network, size = self.network, self.network.arithmetic.micro_batch_size
+        if network.model_loss:
+            losses, plain = replace(self, network=network.for_perplexity)._outputs(p, size).unbind(dim=-1)
+            return losses, plain if network.model_loss.predicts else losses
+        outputs, y = self._outputs(p, size), self._labels(p)
+        losses = network.criterion_of(outputs, y)
+        if network.criterion == "cross_entropy":
+            return losses, losses
+        return losses, losses_of("cross_entropy", network.targets, outputs, y)
 
     def loss_and_grad(self, p: Params, weights: Tensor | None = None) -> tuple[Tensor, Params]:
         parts = self._parts(self.network.arithmetic.micro_batch_size if weights is None else self._most_for_each())

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.declarations import FIRST_VALUE
+from dsgd.ensemble.kernels.criteria import token_weights
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import check_least
@@ -26,6 +27,8 @@ PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # with convolutions: small activation
 OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 LISTED_EXAMPLES = 5000  # with `each_example`; enough for their variance, and the log stays small
+
+Scores = Callable[[Batch, Params], tuple["Tensor", "Tensor | None"]]
 
 
 @dataclass(frozen=True)
@@ -138,28 +141,41 @@ class Accuracy:
         return values
 
 
-def evaluate(
-    network: Network, params: Params, split: Split, peers: Peers = ALONE, weights: Tensor | None = None
-) -> tuple[Tensor, Tensor | None]:
+def evaluate(network: Network, params: Params, split: Split, peers: Peers = ALONE) -> tuple[Tensor, Tensor | None]:
     """Return mean loss and accuracy of each row of `params`, both (rows,). The accuracy is None without labels.
 
-    `peers` have the same `params`, and share the examples. `weights` (N,), whose mean is 1, weigh the losses in
-    place of the network's own weights.
+    `peers` have the same `params`, and share the examples.
     """
+    loss, accuracy = _means(Batch.scores, network, params, split, peers, network.weights_of(split.y))
+    return loss, accuracy if network.has_hits else None
+
+
+def loss_and_perplexity(network: Network, params: Params, split: Split, peers: Peers = ALONE) -> tuple[Tensor, Tensor]:
+    """Return the mean loss of each row of `params`, and exp of its plain cross-entropy per token, both (rows,)."""
+    weights = token_weights(network.tokens_in(split.y)) if network.targets == "positions" else None
+    loss, cross_entropy = _means(Batch.cross_entropies, network, params, split, peers, weights)
+    return loss, cross_entropy.double().exp()
+
+
+def _means(
+    scores: Scores, network: Network, params: Params, split: Split, peers: Peers, weights: Tensor | None
+) -> Tensor:
+    """Return each row's mean loss and mean second score, (2, rows). `weights` (N,) with mean 1 weigh the second."""
     import torch
 
     replicas, examples = _sizes_of_pass(network, split)
     own = network.weights_of(split.y)
-    if network.model_loss:  # that is one number for a pass, so other weights than its own need a pass for each example
-        examples = network.model_loss.together or (1 if own is None and weights is not None else examples)
+    if network.model_loss:
+        # That is one number for a pass. Where it stands for the second score, other weights need single examples.
+        is_reweighed = own is None and weights is not None and not network.model_loss.predicts
+        examples = network.model_loss.together or (1 if is_reweighed else examples)
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
-    both = [None if one is None else one.to(params.matrix) for one in (own if weights is None else weights, own)]
+    both = [None if one is None else one.to(params.matrix) for one in (own, weights)]
     distinct = params.matrix[:1] if _is_one_model(network, params) else params.matrix
     with torch.no_grad():
-        blocks = [_sums(network, params.like(rows), split, parts, both) for rows in distinct.split(replicas)]
+        blocks = [_sums(scores, network, params.like(rows), split, parts, both) for rows in distinct.split(replicas)]
     sums = torch.cat(blocks, dim=1).expand(2, params.rows).contiguous()
-    loss, accuracy = peers.total(sums) / len(split.y)
-    return loss, accuracy if network.has_hits else None
+    return peers.total(sums) / len(split.y)
 
 
 def _is_one_model(network: Network, params: Params) -> bool:
@@ -231,13 +247,18 @@ def of_all(peers: Peers, loss: Tensor, accuracy: Tensor | None) -> tuple[Tensor,
 
 
 def _sums(
-    network: Network, params: Params, split: Split, parts: Iterable[slice], weights: Sequence[Tensor | None]
+    scores: Scores,
+    network: Network,
+    params: Params,
+    split: Split,
+    parts: Iterable[slice],
+    weights: Sequence[Tensor | None],
 ) -> Tensor:
-    """Return each row's summed losses and number of correct predictions, (2, rows), with `weights` for both."""
+    """Return each row's sums of both `scores`, (2, rows), with `weights` for each."""
     sums = params.matrix.new_zeros(2, params.rows)
     for part in parts:
-        scores = Batch(network, split.x[part], split.y[part], shared=True).scores(params)
-        for total, each, weight in zip(sums, scores, weights, strict=True):
+        batch = Batch(network, split.x[part], split.y[part], shared=True)
+        for total, each, weight in zip(sums, scores(batch, params), weights, strict=True):
             if each is not None:
                 total += (each if weight is None else each * weight[part]).sum(dim=1)
     return sums

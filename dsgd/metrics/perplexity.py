@@ -13,7 +13,7 @@ from dsgd.data import DataSet, DataSource
 from dsgd.ensemble.kernels.batched_network import widest_of
 from dsgd.ensemble.params import Params
 from dsgd.errors import InputError, KnobError
-from dsgd.metrics.accuracy import evaluate
+from dsgd.metrics.accuracy import loss_and_perplexity
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 from dsgd.metrics.peers import ALONE, Peers
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Perplexity:
-    """Perplexity exp(mean test loss of a token) of a language model, also on texts that it was not trained on.
+    """Perplexity of a language model, also on texts that it was not trained on.
+
+    It is exp of the plain cross-entropy per token, whatever the training loss. If a model returns its own loss without
+    the logits of all positions, it is exp of that loss.
 
     `perplexity_WHOSE` is on the run's own text, `perplexity_of_K_WHOSE` on the K-th other one, and
     `zero_shot_perplexity_WHOSE` the mean over the others. WHOSE is mean_model or replicas_mean; values of a twin start
@@ -77,14 +80,10 @@ class Perplexity:
 
 def _perplexity(judged: Judged, params: Params, split: Split, peers: Peers) -> float:
     """Return the mean over the rows of `params`."""
-    weights = None
-    if judged.network.targets == "positions":  # a text's loss is the mean over its tokens, and texts may be padded
-        tokens = judged.network.tokens_in(split.y).to(params.matrix.dtype)
-        weights = tokens / tokens.mean()
-    losses = evaluate(judged.network, params, split, peers if params is judged.mean else ALONE, weights)[0]
+    _, perplexities = loss_and_perplexity(judged.network, params, split, peers if params is judged.mean else ALONE)
     if params is judged.replicas:
-        losses = peers.joined(losses)
-    return float(losses.double().exp().mean())
+        perplexities = peers.joined(perplexities)
+    return float(perplexities.mean())
 
 
 def _test_of(source: DataSource, like: Split) -> Split:

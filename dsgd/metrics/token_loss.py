@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.errors import InputError
-from dsgd.metrics.accuracy import evaluate
+from dsgd.metrics.accuracy import evaluate, loss_and_perplexity
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
 
 if TYPE_CHECKING:
@@ -31,6 +31,9 @@ class TokenLoss:
     `test_loss_replicas_worst` and `replica_test_losses`. Columns of a twin start with its name. A validation set adds
     `validation_loss_mean_model`. A light evaluation reads at most 131,072 tokens of a split, and evaluates the replicas
     only at the end.
+
+    The test loss is the run's loss. The perplexity is exp of the plain cross-entropy per token. If a model returns its
+    own loss without the logits of all positions, it is exp of that loss.
 
     - `every`: steps between evaluations (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas
@@ -59,13 +62,13 @@ class TokenLoss:
 
         values: Values = {}
         for column, params in models.items():
-            values |= _columns(column, evaluate(judged.network, params, test, peers)[0])
+            values |= _columns(column, *loss_and_perplexity(judged.network, params, test, peers))
         if snapshot.validation is not None:
             validation = _evaluated_windows(snapshot, snapshot.validation)
             values["validation_loss_mean_model"] = float(evaluate(judged.network, judged.mean, validation, peers)[0])
         if self.replicas and (snapshot.last or not snapshot.by_epochs):
-            losses = peers.joined(evaluate(judged.network, judged.replicas, test)[0])
-            values |= _columns("{}_replicas_mean", losses)
+            losses, perplexities = map(peers.joined, loss_and_perplexity(judged.network, judged.replicas, test))
+            values |= _columns("{}_replicas_mean", losses, perplexities)
             values |= {"test_loss_replicas_worst": float(losses.max()), "replica_test_losses": losses.tolist()}
         return values
 
@@ -74,7 +77,6 @@ def _evaluated_windows(snapshot: Snapshot, split: Split) -> Split:
     return split.sample(light_windows(math.prod(split.y.shape[1:]))) if snapshot.by_epochs else split
 
 
-def _columns(column: str, losses: Tensor) -> Values:
-    """Return the mean loss and the mean perplexity of some models with these losses (models,)."""
-    perplexities = losses.double().exp()
+def _columns(column: str, losses: Tensor, perplexities: Tensor) -> Values:
+    """Return the mean loss and the mean perplexity of some models, given those (models,) of each."""
     return {column.format("test_loss"): float(losses.mean()), column.format("perplexity"): float(perplexities.mean())}

@@ -35,9 +35,9 @@ def test_perplexity_weighs_every_token_equally(monkeypatch):
 
 
 def test_a_large_vocabulary_passes_in_smaller_parts_with_the_same_result(monkeypatch):
-    result, sizes, scores = trained(PADDED), set(), Batch.scores
+    result, sizes, scores = trained(PADDED), set(), Batch.cross_entropies
     monkeypatch.setattr("dsgd.metrics.accuracy.OUTPUTS_AT_ONCE", 2 * 5 * 6)  # two texts
-    monkeypatch.setattr(Batch, "scores", lambda batch, p: (sizes.add(len(batch.x)), scores(batch, p))[1])
+    monkeypatch.setattr(Batch, "cross_entropies", lambda batch, p: (sizes.add(len(batch.x)), scores(batch, p))[1])
     found = result.measure("perplexity")["perplexity_mean_model"]
     assert found == pytest.approx(result.history[-1]["perplexity_mean_model"], rel=1e-12)
     assert sizes == {2}

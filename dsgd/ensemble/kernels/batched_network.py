@@ -228,6 +228,12 @@ class Network:
         module = self.module if self.way == "plain" else self.copy().eval()
         return replace(self, module=module, layout=layout, buffers=EMPTY, during=None, free=queues(), evaluates=True)
 
+    @cached_property
+    def for_perplexity(self) -> Network:
+        """Return the network whose outputs are the module's own loss and the plain cross-entropy of its logits."""
+        assert self.model_loss is not None
+        return replace(self, model_loss=replace(self.model_loss, for_perplexity=True), free=queues())
+
     @property
     def remembers(self) -> bool:
         """True if each replica has state in Python. A row of `judging` then ends with a number for its owner."""

@@ -1,7 +1,7 @@
 """Take the loss that a module returns for `labels`, as Hugging Face's models do, or for `targets`, as nanoGPT does.
 
 The labels travel to the module behind the inputs, in one row an example, so that the kernels need not know of them.
-The outputs are (B, 2): the loss of the whole pass, once for each example, and how right each prediction is.
+The outputs are (B, 2): the loss of the whole pass, once for each example, and a score of each example's logits.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from dsgd.ensemble.kernels.arguments import Call, parameter_names, trimmed
-from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, padded
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, losses_of, padded
 from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ class ModelLoss:
         together: The examples of a measurement's pass, if the loss is no mean over examples or tokens; else 0.
         parameter: The parameter of `forward` that takes the labels.
         drops_last: The last position has no label and stays out of the pass, since not every module ignores -100.
+        for_perplexity: The score of the logits is their plain cross-entropy, in place of their accuracy.
     """
 
     shapes: tuple[tuple[int, ...], ...]
@@ -52,6 +53,7 @@ class ModelLoss:
     together: int = 0
     parameter: str = LABELS
     drops_last: bool = False
+    for_perplexity: bool = False
 
     def packed(self, x: Tensor, y: Tensor) -> Tensor:
         """Return inputs and labels side by side, (..., B, numbers). An x that has its labels stays as it is."""
@@ -76,13 +78,15 @@ class ModelLoss:
 
         x, y = self._unpacked(packed)
         loss, logits = self.returned(call, module, x, y)
-        hits = None
-        if self.predicts and logits is not None and not torch.is_grad_enabled():
-            hits = hits_of(
-                BINARY if self.targets == "numbers" else "cross_entropy", self.targets, logits, self.predicted(y)
-            )
         losses = loss.to(x.dtype).expand(len(x))
-        return torch.stack([losses, torch.zeros_like(losses) if hits is None else hits.to(x.dtype)], dim=1)
+        criterion = BINARY if self.targets == "numbers" else "cross_entropy"
+        if not self.predicts or logits is None or torch.is_grad_enabled():
+            scores = None
+        elif self.for_perplexity:
+            scores = losses_of(criterion, self.targets, logits.to(x.dtype), self.predicted(y))
+        else:
+            scores = hits_of(criterion, self.targets, logits, self.predicted(y))
+        return torch.stack([losses, torch.zeros_like(losses) if scores is None else scores.to(x.dtype)], dim=1)
 
     def returned(self, call: Call, module: Callable[..., Any], x: Tensor, y: Tensor) -> tuple[Tensor, Tensor | None]:
         """Return the module's loss () on inputs x (B, ...) with labels y (B, ...), and its logits if it has some."""
@@ -108,6 +112,8 @@ class ModelLoss:
             loss = loss * counts
         if logits is None:
             return loss, None
+        if self.targets == "positions" and logits.shape[:-1] == (labels.numel(),):  # as flattened for the loss
+            logits = logits.unflatten(0, labels.shape)
         if self.drops_last and logits.dim() == 3:
             logits = padded(logits, y.shape[1])
         return loss, call.layout(logits, len(x))

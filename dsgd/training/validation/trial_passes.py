@@ -59,9 +59,8 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     x, y = trial_examples(data, network, like)
     loss, logits = returned(network, own, x, y)
     examples = y.shape[:-1] if data.targets == "soft" else y.shape
-    predicts = (
-        logits is not None and data.targets != "numbers" and logits.shape[:-1] == examples and logits.shape[-1] > 1
-    )
+    has_classes = logits is not None and logits.shape[:-1] == examples and logits.shape[-1] >= max(2, data.outputs)
+    predicts = has_classes and data.targets != "numbers"
     if logits is not None and data.targets == "numbers" and logits.shape == y.shape and data.is_binary:
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()

@@ -81,6 +81,7 @@ class Settings:
     @property
     def steps(self) -> int:
         """One pass over the domains, whose windows do not overlap."""
+        assert self.data.train_size is not None
         return (
             len(TOGETHER.get(self.data.domain, [self.data.domain])) * self.data.train_size // (self.n * self.batch_size)
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import numpy as np
@@ -89,6 +89,7 @@ class Encoding:
         scales: The scales that are then applied to whole inputs, in their order.
         label_scale: The scale of a regression's labels.
         source_classes: The source's number of each class, if the classes were numbered anew; else empty.
+        vocabulary: The number of token ids, if the rows come from a file of tokens; else 0.
     """
 
     reader: Literal["arrays", "table", "libsvm", "frame", "frame_column", "characters"] = "arrays"
@@ -98,6 +99,7 @@ class Encoding:
     scales: Sequence[Scale] = ()
     label_scale: Scale = Scale()
     source_classes: Sequence[int] = ()
+    vocabulary: int = field(default=0, repr=False)
 
     @classmethod
     def from_json(cls, record: Mapping[str, Any]) -> Encoding:

@@ -133,7 +133,7 @@ def topics(train: Labels, test: Labels) -> tuple[Labels, Labels]:
         centres /= np.sqrt(np.square(centres).sum(axis=0)).clip(1e-12)
 
     def nearest_of(y: Labels) -> Labels:
-        parts = np.array_split(y, 1 + len(y) // FITTED_ON)
+        parts = (y[start : start + FITTED_ON] for start in range(0, len(y) or 1, FITTED_ON))
         return np.concatenate([(_bags(part, words) @ (rarity[:, None] * centres)).argmax(axis=1) for part in parts])
 
     return nearest_of(train), nearest_of(test)

@@ -13,6 +13,8 @@ from typing import Any
 
 import numpy as np
 
+from dsgd.data.builtin.text import Text
+from dsgd.data.builtin.text_files import renumbered
 from dsgd.data.columns import Array
 from dsgd.data.conversion.spellings import LetterCase, plain_spelling
 from dsgd.data.derived.regression import Regression
@@ -26,6 +28,7 @@ from dsgd.data.files.table_columns import read_column
 from dsgd.data.files.table_files import FileColumns
 from dsgd.data.files.table_rows import table_inputs
 from dsgd.data.preprocessing import Preprocessing, preprocessing_of
+from dsgd.data.representatives import source_of
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 
@@ -78,6 +81,7 @@ def with_preprocessing(data: DataSet, source: DataSource, saved: Preprocessing) 
     try:
         with filtered_warnings("ignore"):  # the first reading has shown them
             kept = _with_labels(_with_inputs(data, source, own.encoding, saved), own, saved)
+            kept = _with_vocabulary(kept, source, saved.encoding.vocabulary)
     except _Misfit as misfit:
         return _noted(data).with_doubts(f"task: {misfit}; {REFIT}")
     if _have_same_examples(kept, data):
@@ -85,7 +89,7 @@ def with_preprocessing(data: DataSet, source: DataSource, saved: Preprocessing) 
 
     digest = hashlib.sha256(f"{data.sha256} {kept.classes} {saved.classes} {saved.encoding}".encode())
     for split in _splits(kept).values():
-        for array in (split.x, split.y) if split.in_memory else (split.y,):
+        for array in (split.x, split.y) if split.in_memory else (split.inspected_labels,):
             digest.update(np.ascontiguousarray(array).data)
     return _noted(replace(kept, sha256=digest.hexdigest()))
 
@@ -255,23 +259,40 @@ def _undone(scale: Scale, numbers: Array) -> Array:
 def _with_labels(data: DataSet, own: Preprocessing, saved: Preprocessing) -> DataSet:
     """Return the data with the saved classes, or the saved scale of a regression's labels."""
     if own.encoding.reader == "characters":
-        _check_characters(own.classes, saved.classes)
-    elif own.targets == saved.targets == "numbers" and own.encoding.reader == saved.encoding.reader:
+        return _with_characters(data, [*map(str, saved.classes)])
+    if own.targets == saved.targets == "numbers" and own.encoding.reader == saved.encoding.reader:
         return _with_label_scale(data, saved.encoding.label_scale)
-    elif own.targets == saved.targets == "classes":
+    if own.targets == saved.targets == "classes":
         return _with_classes(data, own, saved)
-    elif {own.targets, saved.targets} == {"classes", "numbers"}:
+    if {own.targets, saved.targets} == {"classes", "numbers"}:
         raise _Misfit(f"got labels that are {own.targets}; expected {saved.targets}, as in the saved run")
     return data
 
 
-def _check_characters(own: Sequence[object], saved: Sequence[object]) -> None:
-    if not saved or [*own] == [*saved]:
-        return
-    if extra := [character for character in own if character not in saved]:
-        raise _Misfit(f"got the character {_quoted(extra)}, which the saved run lacks; expected the same characters")
-    absent = [character for character in saved if character not in own]
-    raise _Misfit(f"got a text without {_quoted(absent)}; expected the same characters as in the saved run")
+def _with_characters(data: DataSet, saved: list[str]) -> DataSet:
+    """Give each character of a text its saved token."""
+    own = data.description.classes
+    if not saved or [*own] == saved:
+        return data
+    tokens = {character: token for token, character in enumerate(saved)}
+    if extra := [character for character in own if character not in tokens]:
+        wanted = f"only its {len(saved):,} characters: replace the others in the text"
+        raise _Misfit(f"got the character {_quoted(extra)}, which the saved run lacks; expected {wanted}")
+    new_ids = np.array([tokens[character] for character in own])
+    splits: dict[str, Any] = {}
+    for name, split in _splits(data).items():
+        splits[name] = replace(split, x=renumbered(split.x, new_ids), y=renumbered(split.y, new_ids))
+    return replace(data, **splits, classes=len(saved), description=replace(data.description, classes=tuple(saved)))
+
+
+def _with_vocabulary(data: DataSet, source: DataSource, saved: int) -> DataSet:
+    """Give a file of tokens the saved size of the vocabulary, if its tokens fit and the task states no size."""
+    while source_of(source) is not None:
+        source = source_of(source)
+    is_stated = isinstance(source, Text) and source.vocabulary is not None
+    if is_stated or not 0 < data.description.encoding.vocabulary < saved:
+        return data
+    return _with_encoding(replace(data, classes=saved), vocabulary=saved)
 
 
 def _with_label_scale(data: DataSet, scale: Scale) -> DataSet:

@@ -161,9 +161,11 @@ def without_leak(data: DataSet, rows: Labels, split: Split) -> Split:
 
 def _series(examples: Examples, order: Labels, reach: int) -> Labels:
     """Number the long series of windows that follow each other. The rest is one, or one per class if sorted so."""
-    y = examples.y[order]
-    is_sorted = y.ndim == 1 and y.dtype.kind in "iu" and np.count_nonzero(np.diff(y)) == len(np.unique(y)) - 1
-    rest = -1 - np.unique(y, return_inverse=True)[1] if is_sorted else -1
+    rest: Labels | int = -1
+    if examples.y.ndim == 1 and examples.y.dtype.kind in "iu":
+        classes, y = np.unique(examples.y[order], return_inverse=True)
+        if np.count_nonzero(np.diff(y)) == len(classes) - 1:
+            rest = -1 - y
 
     continues = np.zeros(len(order) - 1, bool)
     for windows in _along_each_axis(examples.x) if examples.in_memory else ():

@@ -6,6 +6,7 @@ The first examples of shuffled built-in data are such a sample.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -65,6 +66,11 @@ def order_of(data: object) -> Order:
 
 def seeded_sample(total: int, count: int, *key: int) -> Indices:
     """Return `count` random indices below `total`, or all, in ascending order. They are the same in every run."""
+    return _seeded_sample(total, count, *key).copy()
+
+
+@lru_cache(maxsize=16)  # every evaluation asks again, and a corpus has millions of windows to permute
+def _seeded_sample(total: int, count: int, *key: int) -> Indices:
     return np.sort(generator(0, "representatives", *key).permutation(total)[:count])
 
 

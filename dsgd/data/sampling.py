@@ -7,7 +7,7 @@ shuffled anew. Examples with weights are drawn with replacement instead, as torc
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -23,19 +23,28 @@ if TYPE_CHECKING:
     from dsgd.data.partition import Indices, Partition
 
     Weights = npt.NDArray[np.float64]
+    Epochs = dict[tuple[Key, ...], tuple[int, Indices]]
 
 CHUNK_STEPS = 64
 CHUNK_INDICES = 2**20
 BLOCK = 1024
 
 
-def reshuffled_passes(size: int, start: int, stop: int, seed: int, *key: Key) -> Indices:
-    """Return positions `start` to `stop` in an endless sequence of epochs over range(size), each shuffled anew."""
+def reshuffled_passes(size: int, start: int, stop: int, seed: int, *key: Key, latest: Epochs | None = None) -> Indices:
+    """Return positions `start` to `stop` in an endless sequence of epochs over range(size), each shuffled anew.
+
+    `latest` keeps the last epoch of each key for the next call, since a corpus has millions of windows to shuffle.
+    """
+    latest = {} if latest is None else latest
     passes = max(1, BLOCK // size)  # short epochs are drawn many at a time: a generator costs 15 microseconds
-    first, last = start // (passes * size), -(-stop // (passes * size))
-    entries = np.tile(np.arange(size), (passes, 1))
-    blocks = [generator(seed, *key, block).permuted(entries, axis=1).ravel() for block in range(first, last)]
-    return np.concatenate(blocks)[start - first * passes * size : stop - first * passes * size]
+    length = passes * size
+    pieces = []
+    for block in range(start // length, -(-stop // length)):
+        if key not in latest or latest[key][0] != block:
+            entries = np.arange(length).reshape(passes, size) % size
+            latest[key] = block, generator(seed, *key, block).permuted(entries, axis=1, out=entries).ravel()
+        pieces.append(latest[key][1][max(0, start - block * length) : stop - block * length])
+    return np.concatenate(pieces)
 
 
 @dataclass(frozen=True, eq=False)
@@ -62,6 +71,7 @@ class Sampler:
     seed: int
     weights: Weights | None = None
     _latest: dict[int, Indices] = field(default_factory=dict, init=False, repr=False)
+    _epochs: Epochs = field(default_factory=dict, init=False, repr=False)
 
     @property
     def chunk_steps(self) -> int:
@@ -160,13 +170,14 @@ def _drawn(source: Sampler, start: int, stop: int) -> Indices:
     n, B = source.n, source.batch_size
     if source.weights is not None:
         return _by_weights(source, source.weights, start, stop)
+    passes = partial(reshuffled_passes, latest=source._epochs)
     if source.shards is None:
-        stream = reshuffled_passes(source.examples, start * n * B, stop * n * B, source.seed, "batches", "shared")
+        stream = passes(source.examples, start * n * B, stop * n * B, source.seed, "batches", "shared")
         return stream.reshape(-1, n, B)
     table = np.empty((stop - start, n, B), np.int64)
     for replica, shard in enumerate(source.shards):
         size = source.size_of(replica)
-        stream = reshuffled_passes(len(shard), start * size, stop * size, source.seed, "batches", replica)
+        stream = passes(len(shard), start * size, stop * size, source.seed, "batches", replica)
         table[:, replica] = shard[stream].reshape(-1, size)[:, np.arange(B) % size]
     return table
 

@@ -122,7 +122,7 @@ class Drift:
         from dsgd.models.cosine import with_output
 
         classifies = data.criterion == "cross_entropy" and data.targets == "classes"
-        known = _known(data.train.y.ravel(), data.test.y.ravel(), classifies)
+        known = _known(data.train.inspected_labels.ravel(), data.test.y.ravel(), classifies)
         if not known:
             raise InputError(
                 "got data without new classes in the test examples; expected some, such as task emerging_classes"

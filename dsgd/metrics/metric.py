@@ -9,6 +9,8 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
+import numpy as np
+
 from dsgd.data.examples import InputTraits
 from dsgd.data.representatives import in_blocks, representatives
 from dsgd.declarations import declared
@@ -38,7 +40,8 @@ Values = dict[str, Value]
 class Split:
     """Examples on the device: inputs x (N, ...) and labels y (N,).
 
-    Inputs in a file, or of a data set with `lazy=True`, are no tensor until they are indexed, as in `x[:100]`.
+    Inputs in a file, or of a data set with `lazy=True`, are no tensor until they are indexed, as in `x[:100]`. Nor are
+    the training labels of a large text or token file.
     """
 
     x: Tensor
@@ -47,7 +50,7 @@ class Split:
     def head(self, count: int) -> Split:
         """Return `count` examples that stand for all: a fixed random sample, or the first ones of shuffled data."""
         if count >= len(self.y):
-            return self._like(self.x[:], self.y)  # which reads inputs that are in a file
+            return self._like(self.x[:], self.y[:])  # which reads examples that are in a file
         chosen = self._choose(self._labels, count)
         return self._like(self.x[chosen], self.y[chosen])
 
@@ -79,6 +82,8 @@ class Split:
 
     @cached_property
     def _labels(self) -> Labels:
+        if len(self.y.shape) > 1:  # only classes decide a choice, and other labels may be in a file
+            return np.empty((len(self.y), 0), np.int64)
         found: Labels = self.y.cpu().numpy()
         return found
 

@@ -34,18 +34,21 @@ Augment = Callable[["Tensor", "Tensor", Sequence[int], int], tuple["Tensor", "Te
 
 
 def split_on(examples: Examples, device: torch.device, dtype: torch.dtype, shuffled: bool = True) -> Split:
-    """Move examples to the device. Inputs in a file stay there, and are read when they are indexed."""
+    """Move examples to the device. Inputs and labels in a file stay there, and are read when they are indexed."""
     import torch
 
     examples = examples.in_float64() if dtype == torch.float64 else examples
     x = _Unread(examples.x, device, dtype)
+    y = cast("Tensor", _Unread(examples.y, device, torch.int64))
+    if examples.labels_in_memory:
+        y = torch.from_numpy(examples.y).to(device)
     kind = Split if shuffled else UnshuffledSplit
-    return kind(x[:] if examples.in_memory else cast("Tensor", x), torch.from_numpy(examples.y).to(device))
+    return kind(x[:] if examples.in_memory else cast("Tensor", x), y)
 
 
 @dataclass(eq=False)
 class _Unread:
-    """Inputs that become a tensor on the device when they are indexed along the first axis. They have `InputTraits`."""
+    """Inputs or labels with `InputTraits`, which become a tensor on the device when indexed along the first axis."""
 
     inputs: Inputs
     device: torch.device
@@ -54,6 +57,10 @@ class _Unread:
     @property
     def shape(self) -> tuple[int, ...]:
         return self.inputs.shape
+
+    @property
+    def is_cuda(self) -> bool:
+        return self.device.type == "cuda"
 
     @property
     def large(self) -> bool:
@@ -165,7 +172,7 @@ class Feed:
         some = self.of(rows)
         some._once = True
         if some.takes_all:
-            some._all_inputs = self._all_inputs
+            some._all_examples = self._all_examples
         return some
 
     def at_own_steps(self, rows: Sequence[int], steps: Sequence[int]) -> Feed:
@@ -193,7 +200,7 @@ class Feed:
     def batch(self, step: int) -> Batch:
         """Return each replica's mini-batch of this step; the whole shared training set is not copied."""
         if self.takes_all:
-            return Batch(self.network, self._all_inputs, self.y, shared=True, counts=self.class_counts)
+            return Batch(self.network, *self._all_examples, shared=True, counts=self.class_counts)
         batch = Batch(self.network, *self.examples(step), counts=self.class_counts)
         return _weighted(batch, self.scale) if self.pads else batch
 
@@ -215,8 +222,8 @@ class Feed:
         return (x.clone(), y.clone()) if self.augment else (x, y)  # it may write to what twins will ask for again
 
     @cached_property
-    def _all_inputs(self) -> Tensor:
-        return self.x[:] if isinstance(self.x, _Unread) else self.x
+    def _all_examples(self) -> tuple[Tensor, Tensor]:
+        return (self.x[:], self.y[:]) if isinstance(self.x, _Unread) else (self.x, self.y)
 
     def class_counts(self, of: str) -> Tensor:
         """Return the training examples of each class: in total (1, classes), or "local" ones of each row's share."""

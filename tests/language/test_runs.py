@@ -3,7 +3,6 @@
 import math
 import re
 import sys
-import warnings
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,7 +16,6 @@ from dsgd.cli.results.sweep_page import metrics_of
 from dsgd.data import from_torch, with_validation
 from dsgd.errors import KnobError
 from dsgd.metrics import token_loss
-from dsgd.training.validation.fit import check
 from tests.helpers.language_models import CONTEXT, TEXT, Body, LastPosition, text_task
 from tests.helpers.page_warnings import warnings_as_errors
 
@@ -157,20 +155,6 @@ def test_tuning_minimizes_the_loss_on_a_limited_number_of_the_last_training_wind
     loss = loss_of(model, run.task.data.load().train.subset(slice(-10, None)))
     assert str(tuned).startswith("test_loss_mean_model on held-out examples")
     assert f"0.3: {loss:.4g})" in str(tuned)
-
-
-def warnings_of(run):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        check(run)
-    return [str(warning.message) for warning in caught]
-
-
-def test_a_run_that_repeats_its_windows_warns_only_if_the_file_has_more(run):
-    (message,) = warnings_of(run.with_settings(**{"task.train_size": 100}))
-    assert message.endswith("set task.train_size=160")
-    assert not warnings_of(run.with_settings(**{"task.train_size": 160}))
-    assert not warnings_of(run.with_settings(steps=1000))
 
 
 def test_linear_decay_is_named_as_a_form_of_wsd():

@@ -87,12 +87,6 @@ def test_parameters_that_do_not_fit_are_refused(parameters, key, tmp_path, monke
         Text(**{"file": "input.txt"} | parameters).load()
 
 
-def test_windows_beyond_the_memory_are_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr(text_files, "host_memory", lambda: 10_000)
-    with pytest.raises(KnobError, match=r"^train_size: .*half of the free memory"):
-        load(tmp_path, TEXT.encode())
-
-
 def test_a_test_file_shares_the_vocabulary_and_leaves_the_whole_file_to_training(tmp_path):
     (tmp_path / "test.txt").write_text("€ the ring", encoding="utf-8")
     data = load(tmp_path, TEXT.encode(), test_file=tmp_path / "test.txt")

@@ -287,17 +287,6 @@ def test_a_custom_data_set_keeps_the_preprocessing_unless_it_changes_the_inputs(
         dsgd.train(warm(Custom("february.csv", factor=2.0)))
 
 
-def test_a_text_with_other_characters_is_refused():
-    def text(letters):
-        Path(f"{letters}.txt").write_text("".join(np.random.default_rng(0).choice([*letters], 600)))
-        return {"name": "text", "file": f"{letters}.txt", "context": 4}
-
-    settings = {"model": {"name": "gpt", "width": 8, "depth": 1, "heads": 1}, "metrics": []}
-    dsgd.train(task=text("abc"), out="first", **SMALL | settings)
-    with pytest.raises(ValueError, match="character 'd', which the saved run lacks"):
-        dsgd.train(warm(text("abd"), **settings))
-
-
 class Interrupt:
     def stepped(self, step):
         if step == 3:

@@ -22,7 +22,7 @@ from typing import Literal
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.data.builtin.text_files import FileWindows, read_windows
+from dsgd.data.builtin.text_files import read_windows
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, dtype_name
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
@@ -32,6 +32,7 @@ from dsgd.errors import bad_value, check_least
 
 CHARACTERS = "\n" + "".join(map(chr, range(32, 127)))  # all others become "?"
 SEGMENT, HELD_OUT = 4000, 400  # characters, and how many of them at the end are for tests
+DOMAIN_WINDOWS = 100_000  # the default of train_size without a file
 LAST_NAMED = 0x3400  # the names of code points are read up to here; ideographs follow
 MODULES = (
     *("configparser", "difflib", "fractions", "imaplib", "ipaddress", "mailbox", "optparse", "random"),
@@ -111,21 +112,24 @@ class Text:
     - `domain`: prose, docstrings, code, names, tables, or all of them in turn ("all"); bible and all_and_bible need
       Debian's package bible-kjv
     - `context`: the tokens of a window
-    - `train_size`, `test_size`: the number of windows, taken evenly from each domain; of a file, at most so many
+    - `train_size`, `test_size`: the number of windows, taken evenly from each domain; of a file, at most so many.
+      By default a file gives all its training windows, and a domain 100,000
     - `labels`: the character after the "last" position, or after "each" one, for the model gpt; a file has "each"
     - `file`: UTF-8 text, whose characters are the tokens, or token ids in a .npy or .bin file; in place of `domain`
     - `test_file`: a second file of the same format, as the test set
     - `token_dtype`: the NumPy type in which a .bin file without a header was written; by default uint16
+    - `vocabulary`: the number of token ids of a .npy or .bin file; by default 1 + the largest token in the files
     """
 
     domain: str = "prose"
     context: int = 12
-    train_size: int = 100_000
+    train_size: int | None = None
     test_size: int = 4_000
     labels: Literal["last", "each"] = "last"
     file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
     test_file: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
     token_dtype: str | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
+    vocabulary: int | None = field(default=None, kw_only=True, metadata={FIRST_VALUE: None})
 
     @property
     def _order(self) -> Order:
@@ -140,29 +144,43 @@ class Text:
             _prepare_file(self)
         elif not 1 <= self.context < HELD_OUT:
             raise bad_value("context", self.context, f"1 to {HELD_OUT - 1} characters")
+        elif self.train_size is None:
+            vars(self).update(train_size=DOMAIN_WINDOWS)
         for name in ("train_size", "test_size"):
-            if getattr(self, name) < 1:
+            if getattr(self, name) is not None and getattr(self, name) < 1:
                 raise bad_value(name, getattr(self, name), "at least 1 window")
         if self.test_file is not None and not reads_file(self):
             raise bad_value("test_file", self.test_file, "a file too, or no test_file")
+        if self.vocabulary is not None:
+            check_least(self, vocabulary=1)
+            if not reads_tokens(self):
+                wanted = "a .npy or .bin file too, or no vocabulary: that of a text is its characters"
+                raise bad_value("vocabulary", self.vocabulary, wanted)
         if self.token_dtype is not None:
-            if Path(self.file or "").suffix.lower() not in TOKEN_ENDINGS:
+            if not reads_tokens(self):
                 raise bad_value("token_dtype", self.token_dtype, "a .bin file too, or no token_dtype")
             vars(self).update(token_dtype=dtype_name(self.token_dtype))
 
     def load(self) -> DataSet:
         """Load the windows, x (N, context) tokens as float32 and y (N,) or (N, context).
 
+        The training windows of a large file stay in it, and are read when x or y is indexed.
+
         Raises:
             FileNotFoundError: Python lacks the sources of its library, or the bible is not installed.
             ValueError: There are fewer windows than asked for, or a file has another format.
         """
-        return windows_of(self).data if reads_file(self) else _load(self)
+        return read_windows(self, versions_of(self)) if reads_file(self) else _load(self)
 
 
 def reads_file(source: object) -> bool:
     """Return True for the task text with a `file`."""
     return isinstance(source, Text) and source.file is not None
+
+
+def reads_tokens(source: object) -> bool:
+    """Return True for the task text with a file of token ids."""
+    return isinstance(source, Text) and Path(source.file or "").suffix.lower() in TOKEN_ENDINGS
 
 
 def is_of_python(source: object) -> bool:
@@ -181,13 +199,6 @@ def _prepare_file(text: Text) -> None:
         vars(text).update(test_file=str(text.test_file))
 
 
-def windows_of(text: Text) -> FileWindows:
-    """Read the windows of a task with a `file`, or take them from memory."""
-    return read_windows(
-        text.file, text.test_file, text.context, text.train_size, text.test_size, text.token_dtype, versions_of(text)
-    )
-
-
 @lru_cache(maxsize=16)
 def _load(spec: Text) -> DataSet:
     domains = TOGETHER.get(spec.domain, (spec.domain,))
@@ -202,6 +213,7 @@ def _load(spec: Text) -> DataSet:
 def _reach(parts: list[Tokens], spec: Text) -> int:
     """Return the number of following training windows that a window overlaps. Those of the domains alternate."""
     starts = min(map(len, parts)) * (SEGMENT - HELD_OUT - spec.context)
+    assert spec.train_size is not None
     stride = max(1, (starts - 1) // max(1, spec.train_size - 1))
     return len(parts) * (math.ceil(spec.context / stride) - 1)
 

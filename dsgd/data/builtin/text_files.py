@@ -3,126 +3,148 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, Integers, open_tokens
-from dsgd.data.changes import Versions
+from dsgd.data.changes import HashedFile, Versions, hashed
+from dsgd.data.columns import Array
+from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.encoding import Encoding
 from dsgd.data.examples import DataSet, Examples
-from dsgd.ensemble.resources import host_memory
 from dsgd.errors import KnobError, bad_value
+from topologies.formats.files import version
 from topologies.formats.texts import encoding_of
 
+if TYPE_CHECKING:
+    from dsgd.data.builtin.text import Text
+
 PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".zst", ".zip")
-CHUNK = 2**22  # characters that are decoded at once
+CHUNK = 2**22  # characters or tokens that are read at once
 CODE_POINTS = 0x110000
-BYTES_PER_TOKEN = 12  # of a float32 input and an int64 label
+LOADED_TOKENS = 2**23  # at most; in memory they take 100 MB, and the runs of a sweep can be stacked
+HASHED_WINDOWS = 100_000  # of a whole file with more, the bytes are hashed instead; stored hashes depend on this number
 
 
-@dataclass(frozen=True)
-class _TokenFile:
-    """A file of mapped `tokens`."""
+@dataclass(frozen=True, eq=False)
+class Windows:
+    """Some `rows` of a mapped file's windows `tokens` (N, context), which indexing reads as `dtype`.
 
-    path: Path
+    With `new_ids`, token t is read as `new_ids[t]`.
+    """
+
+    file: HashedFile
     tokens: Integers
+    rows: Integers
+    dtype: np.dtype[Any]
+    new_ids: Integers | None = None
+    ndim = 2
 
     @property
-    def length(self) -> int:
-        return len(self.tokens)
+    def shape(self) -> tuple[int, int]:
+        return len(self), self.tokens.shape[1]
 
-    def windows(self, starts: Iterable[int], width: int) -> Iterator[Integers]:
-        return (self.tokens[start : start + width] for start in starts)
+    @property
+    def size(self) -> int:
+        return math.prod(self.shape)
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def subset(self, chosen: slice | Array) -> Windows:
+        """Return some of the windows without reading them."""
+        return replace(self, rows=self.rows[chosen])
+
+    def __getitem__(self, chosen: Any) -> Array:
+        rows, *positions = chosen if isinstance(chosen, tuple) else (chosen,)
+        self.file.check()  # first, since reading beyond the end of a shortened file would end the process
+        tokens = self.tokens[self.rows[rows], *positions]
+        if self.new_ids is not None:
+            tokens = self.new_ids[tokens]
+        return np.array(tokens, self.dtype)
+
+    def __array__(self, dtype: Any = None, copy: bool | None = None) -> Array:
+        return np.asarray(self[:], dtype)
 
 
-@dataclass(frozen=True)
-class _TextFile:
-    """A text of `length` characters. Each becomes the token at its code point in `tokens`."""
-
-    path: Path
-    length: int
-    tokens: Integers
-
-    def windows(self, starts: Iterable[int], width: int) -> Iterator[Integers]:
-        chunks = _chunks(self.path)
-        text, offset = "", 0  # the characters that have been decoded, from the file's character `offset` on
-        for start in starts:
-            while offset + len(text) < start + width:
-                passed = min(len(text), start - offset)
-                text = text[passed:] + next(chunks)
-                offset += passed
-            yield self.tokens[_code_points(text[start - offset : start - offset + width])]
+def renumbered(tokens: Array | Windows, new_ids: Integers) -> Any:
+    """Return windows with `new_ids[t]` in place of each token t. Those in a file stay there."""
+    if isinstance(tokens, Windows):
+        return replace(tokens, new_ids=new_ids)
+    return new_ids[tokens.astype(np.int64)].astype(tokens.dtype)
 
 
 @dataclass(frozen=True)
 class _Span:
-    """The tokens of one split: those from `start` to before `stop` in a file."""
+    """The `tokens` of one split, in the `file` that the parameter `key` names."""
 
-    file: _TokenFile | _TextFile
-    start: int
-    stop: int
+    key: str
+    file: HashedFile
+    tokens: Integers
 
     def count_windows(self, context: int) -> int:
-        return max(0, self.stop - self.start - 1) // context  # the last label is the token after the window
+        return max(0, len(self.tokens) - 1) // context  # the last label is the token after the window
 
-
-@dataclass(frozen=True)
-class FileWindows:
-    """The windows that were taken from a file, and the number of training windows that it has."""
-
-    data: DataSet
-    available: int
+    def examples(self, context: int, size: int | None) -> Examples:
+        """Return at most `size` evenly spaced windows, unread."""
+        total = self.count_windows(context)
+        count = min(size or total, total)
+        rows = np.arange(count) * total // count
+        inputs = self.tokens[: total * context].reshape(total, context)
+        labels = self.tokens[1 : total * context + 1].reshape(total, context)
+        x = Windows(self.file, inputs, rows, np.dtype(np.float32))
+        y = Windows(self.file, labels, rows, np.dtype(np.int64))
+        return Examples(cast("Array", x), cast("Array", y))
 
 
 @lru_cache(maxsize=2)
-def read_windows(
-    file: str,
-    test_file: str | None,
-    context: int,
-    train_size: int,
-    test_size: int,
-    token_dtype: str | None,
-    versions: Versions,
-) -> FileWindows:
-    """Read at most `train_size` and `test_size` evenly spaced windows.
+def read_windows(text: Text, versions: Versions) -> DataSet:
+    """Open the windows of a task with a `file`. The test windows and a small training set are read into memory.
 
     The `versions` of the files keep a changed file from being taken out of the cache.
 
     Raises:
-        KnobError: A file is missing, has another format, or is too short for one window of each split.
+        KnobError: A file is missing, has another format or a token outside the vocabulary, or is too short for one
+            window of each split.
     """
-    paths = {"file": Path(file)}
-    if test_file is not None:
-        paths["test_file"] = Path(test_file)
-    files, characters = _open_files(paths, token_dtype)
-    spans = _split(files, context)
-
-    available = [span.count_windows(context) for span in spans]
-    counts = min(train_size, available[0]), min(test_size, available[1])
-    _check_memory(train_size, sum(counts) * context)
-    train, test = (_read_examples(span, context, count) for span, count in zip(spans, counts, strict=True))
-
-    digest = hashlib.sha256(f"{counts} {context} {characters}".encode())
-    for split in (train, test):
-        digest.update(split.x.data)
-        digest.update(split.y[:, -1].tobytes())
+    paths = {"file": Path(str(text.file))}
+    if text.test_file is not None:
+        paths["test_file"] = Path(text.test_file)
+    files, characters = _open_files(paths, text.token_dtype)
+    spans = _split(files, text.context, "characters" if characters else "tokens")
+    train = spans[0].examples(text.context, text.train_size)
+    test = spans[1].examples(text.context, text.test_size).loaded()
+    if train.x.size <= LOADED_TOKENS:
+        train = train.loaded()
 
     if characters:
         vocabulary = len(characters)
         notes = [f"{vocabulary:,} characters"]
         encoding = Encoding("characters")
     else:
-        vocabulary = 1 + max(int(array.max()) for array in (train.x, train.y, test.x, test.y))
+        vocabulary = _vocabulary(text, spans, (train, test))
         notes = [f"tokens below {vocabulary:,}"]
-        encoding = Encoding()
-    for name, count, total in zip(("training", "test"), counts, available, strict=True):
-        if count < total:
-            notes.append(f"{count:,} of the file's {total:,} {name} windows")
+        encoding = Encoding(vocabulary=vocabulary)
+    for name, split, span in zip(("training", "test"), (train, test), spans, strict=True):
+        if len(split) < (total := span.count_windows(text.context)):
+            notes.append(f"{len(split):,} of the file's {total:,} {name} windows")
+
+    digest = hashlib.sha256(f"{len(train), len(test)} {text.context} {characters}".encode())
+    if text.train_size is None and len(train) > HASHED_WINDOWS:
+        spans[0].file.sha256 = hashed(paths["file"]).sha256
+        digest.update(spans[0].file.sha256 + spans[0].tokens.dtype.str.encode())
+    else:
+        _hash_windows(digest, train)
+    _hash_windows(digest, test)
+
     description = Description(classes=tuple(characters), notes=tuple(notes), encoding=encoding)
     data = DataSet(
         train,
@@ -134,27 +156,70 @@ def read_windows(
         shifted=True,
         open_classes=True,
     )
-    return FileWindows(data, available[0])
+    if text.test_file is not None and paths["file"].samefile(text.test_file):
+        wanted = "another file, or no test_file to test on the last tenth; to test on the training text, give a copy"
+        return data.with_doubts(f"task.test_file: got {text.test_file}, which is the training file; expected {wanted}")
+    return data
 
 
-def _open_files(paths: dict[str, Path], token_dtype: str | None) -> tuple[Sequence[_TokenFile | _TextFile], str]:
-    """Return the files for these parameters, and the sorted characters of texts; none for tokens."""
+def _in_parts(array: Array) -> Iterator[Array]:
+    rows = max(1, CHUNK // math.prod(array.shape[1:]))
+    for start in range(0, len(array), rows):
+        yield array[start : start + rows]
+
+
+def _hash_windows(digest: Any, split: Examples) -> None:
+    for part in _in_parts(split.x):
+        digest.update(part.data)
+    digest.update(split.y[:, -1].tobytes())
+
+
+def largest_token(split: Examples) -> int:
+    """Return the largest token in the windows of a split."""
+    return int(max(part.max() for array in (split.x, split.y) for part in _in_parts(array)))
+
+
+def _vocabulary(text: Text, spans: Iterable[_Span], splits: Iterable[Examples]) -> int:
+    """Return the size of the vocabulary of token files. Raise KnobError for a token that does not fit it."""
+    largest = 0
+    for span, split in zip(spans, splits, strict=True):
+        # With both sizes stated, only the windows count, so that a sample of a huge file is quick to open.
+        arrays = (split.x, split.y) if text.vocabulary and text.train_size else (span.tokens,)
+        for array in arrays:
+            for part in _in_parts(array):
+                largest = max(largest, _largest_valid_token(part, span, text.vocabulary))
+    return text.vocabulary or 1 + largest
+
+
+def _largest_valid_token(tokens: Array, span: _Span, vocabulary: int | None) -> int:
+    path = span.file.path
+    if tokens.dtype.kind != "u" and tokens.min() < 0:
+        wanted = "ids from 0, and the task.token_dtype in which the file was written"
+        raise KnobError(span.key, f"got {path} with the token {int(tokens.min())}; expected {wanted}")
+    largest = tokens.max()
+    check_ids(largest, span.key)
+    if vocabulary and int(largest) >= vocabulary:
+        raise bad_value("vocabulary", vocabulary, f"more than {int(largest)}, which is a token in {path}")
+    return int(largest)
+
+
+def _open_files(paths: dict[str, Path], token_dtype: str | None) -> tuple[list[_Span], str]:
+    """Return the whole files for these parameters, and the sorted characters of texts; none for tokens."""
     for key, path in paths.items():
         if not path.is_file():
             raise bad_value(key, str(path), "a file that exists")
     are_tokens = {path.suffix.lower() in TOKEN_ENDINGS for path in paths.values()}
     if len(are_tokens) > 1:
         raise bad_value("test_file", str(paths["test_file"]), "the format of file: two texts, or two files of tokens")
+    # Until a file is hashed, any other time or size counts as a change.
+    files = {key: HashedFile(path.absolute(), b"", version(path)) for key, path in paths.items()}
     if True in are_tokens:
-        return [_TokenFile(path, open_tokens(key, path, token_dtype)) for key, path in paths.items()], ""
+        return [_Span(key, files[key], np.asarray(open_tokens(key, paths[key], token_dtype))) for key in paths], ""
 
-    histograms = [_count_characters(key, path) for key, path in paths.items()]
-    occurs = np.any(histograms, axis=0)
-    tokens = np.cumsum(occurs) - 1
-    files = [
-        _TextFile(path, int(counts.sum()), tokens) for path, counts in zip(paths.values(), histograms, strict=True)
-    ]
-    return files, "".join(map(chr, np.flatnonzero(occurs)))
+    occurs = np.any([_count_characters(key, path) for key, path in paths.items()], axis=0)
+    code_points = np.flatnonzero(occurs)
+    spans = [_Span(key, files[key], _encode(paths[key], code_points)) for key in paths]
+    return spans, "".join(map(chr, code_points))
 
 
 def _count_characters(key: str, path: Path) -> Integers:
@@ -165,58 +230,46 @@ def _count_characters(key: str, path: Path) -> Integers:
         raise KnobError(key, f"got {path}, a {path.suffix} file; expected {wanted}: unpack it first")
     try:
         for chunk in _chunks(path):
-            counts += np.bincount(_code_points(chunk), minlength=CODE_POINTS)
+            counts += np.bincount(chunk, minlength=CODE_POINTS)
     except UnicodeDecodeError:
         raise KnobError(
             key, f"got {path}, which is not UTF-8 (it may be Latin-1 or binary); expected {wanted}"
         ) from None
     if counts[0]:
         raise KnobError(key, f"got {path} with NUL characters, as in UTF-16 or a binary file; expected {wanted}")
+    if not counts.any():
+        raise KnobError(key, f"got {path} with 0 characters; expected {wanted}")
     return counts
 
 
-def _chunks(path: Path) -> Iterator[str]:
-    """Yield a text in pieces, without its byte-order mark, and with every line ending as one newline."""
+def _encode(path: Path, code_points: Integers) -> Integers:
+    """Return each character's position in `code_points`, mapped from a temporary file that ends with the map."""
+    ids = np.zeros(CODE_POINTS, np.min_scalar_type(len(code_points) - 1))
+    ids[code_points] = np.arange(len(code_points))
+    with TemporaryFile() as file:
+        for chunk in _chunks(path):
+            file.write(ids[chunk].data)
+        file.flush()
+        return np.asarray(np.memmap(file, ids.dtype, "r"))
+
+
+def _chunks(path: Path) -> Iterator[Integers]:
+    """Yield a text's code points in pieces, without its byte-order mark, and with every line ending as one newline."""
     with path.open(encoding=encoding_of(path)) as file:
         while chunk := file.read(CHUNK):
-            yield chunk
+            yield np.frombuffer(chunk.encode("utf-32-le"), "<u4")
 
 
-def _code_points(text: str) -> Integers:
-    return np.frombuffer(text.encode("utf-32-le"), "<u4")
-
-
-def _split(files: Sequence[_TokenFile | _TextFile], context: int) -> list[_Span]:
+def _split(files: list[_Span], context: int, unit: str) -> list[_Span]:
     """Return the training and the test span. Without a second file, the last tenth is for testing."""
-    spans = [_Span(file, 0, file.length) for file in files]
-    keys = ["file", "test_file"]
+    spans = files
     wanted = f"more than {context:,}, the context"
     if len(files) == 1:
-        cut = files[0].length * 9 // 10
-        spans = [_Span(files[0], 0, cut), _Span(files[0], cut, files[0].length)]
-        keys = ["file", "file"]
+        tokens = files[0].tokens
+        spans = [replace(files[0], tokens=part) for part in np.split(tokens, [len(tokens) * 9 // 10])]
+        files = files * 2
         wanted = f"more than {10 * context:,}, so that its last tenth is longer than the context of {context:,}"
-    for key, span in zip(keys, spans, strict=True):
+    for whole, span in zip(files, spans, strict=True):
         if not span.count_windows(context):
-            unit = "characters" if isinstance(span.file, _TextFile) else "tokens"
-            raise KnobError(key, f"got {span.file.path} with {span.file.length:,} {unit}; expected {wanted}")
+            raise KnobError(span.key, f"got {span.file.path} with {len(whole.tokens):,} {unit}; expected {wanted}")
     return spans
-
-
-def _check_memory(train_size: int, tokens: int) -> None:
-    size = BYTES_PER_TOKEN * tokens
-    free = host_memory()
-    if free and size > free / 2:
-        got = f"{train_size:,} windows, and their {tokens:,} tokens take {size / 1e9:.3g} GB"
-        raise KnobError("train_size", f"got {got}; expected at most {free / 2e9:.3g} GB, half of the free memory")
-
-
-def _read_examples(span: _Span, context: int, count: int) -> Examples:
-    total = span.count_windows(context)
-    starts = (span.start + k * total // count * context for k in range(count))
-    x = np.empty((count, context), np.float32)
-    y = np.empty((count, context), np.int64)
-    for k, window in enumerate(span.file.windows(starts, context + 1)):
-        x[k] = window[:-1]
-        y[k] = window[1:]
-    return Examples(x, y)

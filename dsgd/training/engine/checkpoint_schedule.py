@@ -70,7 +70,9 @@ class CheckpointSchedule:
 
 def in_any_worker(simulation: Simulation, *flags: bool) -> list[bool]:
     """Return for each flag whether any worker has set it."""
+    import torch
+
     communicator, bits = simulation.communicator, sum(bool(flag) << k for k, flag in enumerate(flags))
-    own = simulation.data.train.y.new_full((len(communicator.rows),), bits)
+    own = torch.full((len(communicator.rows),), bits, device=simulation.data.train.y.device)
     found = {*map(int, gathered(communicator, own).tolist())}
     return [any(one >> k & 1 for one in found) for k in range(len(flags))]

@@ -382,7 +382,7 @@ def mini_batch_numbers(run: Run, data: DataSet, replicas: int) -> int:
 def data_bytes(run: Run, data: DataSet, cuda: bool) -> tuple[int, int]:
     """Return the bytes of the examples as they are loaded, and of their copy in another type or on a GPU."""
     numbers = sum(part.x.size for part in (data.train, data.test) if part.in_memory)
-    labels = data.train.y.nbytes + data.test.y.nbytes
+    labels = sum(part.y.nbytes for part in (data.train, data.test) if part.labels_in_memory)
     copy = 8 * numbers if run.dtype == "float64" else 4 * numbers * cuda
     lazy = [part.x.size for part in (data.train, data.test) if declared(InputTraits, part.x).drawn]
     return 4 * numbers + labels + sum(min(4 * size, KEPT_BYTES) for size in lazy), copy + labels * cuda

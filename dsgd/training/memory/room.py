@@ -215,6 +215,8 @@ def _crude_bound(run: Run, n: int, layout: Layout, cuda: bool) -> int:
     batch = len(data.train) if run.batch_size == FULL else int(run.batch_size)
     training = at_once * min(batch, run.micro_batch_size or batch) * sum(widths) * TENSORS_A_LAYER
     examples = min(EXAMPLES_AT_ONCE, max(len(data.train), len(data.test)))
+    if data.targets == "positions" and not data.label_shape:  # an evaluation counts each token as an example
+        examples = max(1, examples // data.train.y.shape[1])
     measuring = min(at_once, ROWS_AT_ONCE) * examples * max(widths, default=1) * TENSORS_A_LAYER // 2
     deriving = min(probed, len(data.train)) * sum(widths) * TENSORS_A_LAYER * 4  # twice, and in float64
     numbers += positions * max(training, measuring, deriving) + mini_batch_numbers(run, data, n)

@@ -227,8 +227,8 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
         )
     if isinstance(loss, TorchLoss):
         _warn_of_padding(loss, data)
-    if (binary := threshold_of(loss) is not None) and data.train.y.max() > 1:
-        found = f"got {name} and labels up to {data.train.y.max():g}; expected at most 1: divide masks of bytes by 255"
+    if (binary := threshold_of(loss) is not None) and (largest := data.train.inspected_labels.max()) > 1:
+        found = f"got {name} and labels up to {largest:g}; expected at most 1: divide masks of bytes by 255"
         if data.targets != "numbers":
             raise KnobError("loss", f"{found}, or use a loss for several classes")
         warnings.warn(f"loss: {found}", stacklevel=2)
@@ -266,7 +266,7 @@ def _warn_of_padding(loss: TorchLoss, data: DataSet) -> None:
     if data.targets not in ("classes", "positions"):
         return
     by_position, ignored = data.targets == "positions", loss.setting("ignore_index", IGNORED)
-    if ignored >= 0 and any((part.y == ignored).any() for part in (data.train, data.test)):
+    if ignored >= 0 and any((part.inspected_labels == ignored).any() for part in (data.train, data.test)):
         remedy = f"give these positions the label {IGNORED}" if by_position else "leave these examples out"
         warnings.warn(
             f"loss: got {loss.of} with ignore_index={ignored}; such labels still count in the means of the loss, the "
@@ -274,7 +274,7 @@ def _warn_of_padding(loss: TorchLoss, data: DataSet) -> None:
             stacklevel=2,
         )
     if by_position and not data.by_token and loss.setting("reduction", "mean") == "mean":
-        counts = (data.train.y != IGNORED).sum(axis=1)
+        counts = (data.train.inspected_labels != IGNORED).sum(axis=1)
         if counts.min() < counts.max():
             warnings.warn(
                 f"loss: got {loss.of} with reduction='mean', in torch the mean over a batch's tokens, and texts of "

@@ -7,6 +7,7 @@ from dataclasses import Field, fields, is_dataclass, replace
 from functools import partial
 from typing import Any
 
+from dsgd.data.builtin.text import DOMAIN_WINDOWS, Text
 from dsgd.data.download import Downloadable, may_download
 from dsgd.errors import KnobError
 from dsgd.models.own import Own as OwnModel
@@ -127,6 +128,8 @@ def _displaced(old: Any, changes: Mapping[str, Any]) -> tuple[str, ...]:
     times = ("step_time", "gradient_time")
     if isinstance(old, Custom) and any(changes.get(name) is not None for name in times):
         return times
+    if isinstance(old, Text) and old.file is None and old.train_size == DOMAIN_WINDOWS and changes.get("file"):
+        return ("train_size",)
     return ()
 
 

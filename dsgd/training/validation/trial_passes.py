@@ -40,7 +40,7 @@ def model_loss_of(data: DataSet, module: nn.Module) -> ModelLoss:
         return replace(own, causal=_follow_inputs(data, 0))
     if own.parameter == LABELS:
         return replace(own, causal=True, shifted=True)
-    lacks_last = not data.arguments and bool((data.train.y[:, -1] == IGNORED).all())
+    lacks_last = not data.arguments and bool((data.train.inspected_labels[:, -1] == IGNORED).all())
     return replace(own, drops_last=lacks_last)
 
 
@@ -68,7 +68,7 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
-        own = _behind_prompt(own, torch.from_numpy(data.train.y))
+        own = _behind_prompt(own, torch.from_numpy(data.train.inspected_labels))
     del logits
     by_token = _weighs_tokens(network, own, loss, x, y)
     if by_token is None and run.micro_batch_size:

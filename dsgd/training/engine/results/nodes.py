@@ -172,7 +172,9 @@ def _finite_replicas(run: Run, params: Mapping[str, Tensor]) -> np.ndarray:
 
 
 def _class_counts(data: DataSet, shards: tuple[np.ndarray, ...]) -> np.ndarray:
-    """Count each shard's labels, (shards, classes). Labels that are no classes give 0 columns."""
+    """Count each shard's labels, (shards, classes). Labels that are no classes, or stay in a file, give 0 columns."""
+    if not data.train.labels_in_memory:
+        return np.zeros((len(shards), 0), dtype=np.int64)
     labels = data.train.y
     if data.targets == "numbers" and data.is_binary and not data.label_shape:
         labels = labels.reshape(len(labels), -1).astype(np.int64)

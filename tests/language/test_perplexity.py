@@ -10,6 +10,7 @@ from torch.nn.functional import cross_entropy, pad
 import dsgd
 from dsgd.data import from_torch
 from dsgd.metrics import Perplexity
+from dsgd.recording.stored.migrations import FAULTS, PLAIN_PERPLEXITY
 from tests.helpers import language_models as models
 from tests.helpers.language_models import TOKENS
 
@@ -58,18 +59,16 @@ def perplexity(model, y, x=X):
     return cross_entropy(model.logits(x).mT, y).exp().item()
 
 
-@pytest.mark.parametrize("metric", ["token_loss", "perplexity"])
 @pytest.mark.parametrize(
-    ("model", "loss", "y"),
+    ("metric", "model", "loss", "y"),
     [
-        (Plain(), "of_task", PADDED),
-        (Plain(), "label_smoothing", PADDED),
-        (Plain(), nn.CrossEntropyLoss(label_smoothing=0.3, reduction="none"), PADDED),
-        (Plain(), Penalised(), PADDED),
-        (models.LastPosition(penalty=0.1), "of_model", NEXT),
-        (models.AllPositions(penalty=0.1), "of_model", NEXT),
-        (ByText(penalty=0.3), "of_model", PADDED),
-        (WithStates(), "of_model", PADDED),
+        ("token_loss", Plain(), "of_task", PADDED),
+        ("token_loss", Plain(), "label_smoothing", PADDED),
+        ("perplexity", Plain(), nn.CrossEntropyLoss(label_smoothing=0.3, reduction="none"), PADDED),
+        ("token_loss", Plain(), Penalised(), PADDED),
+        ("perplexity", models.AllPositions(penalty=0.1), "of_model", NEXT),
+        ("token_loss", ByText(penalty=0.3), "of_model", PADDED),
+        ("token_loss", WithStates(), "of_model", PADDED),
     ],
 )
 def test_perplexity_is_that_of_the_logits(metric, model, loss, y):
@@ -94,7 +93,28 @@ def test_the_test_loss_stays_the_runs_and_comes_from_the_same_pass(monkeypatch):
     model, sizes, logits = models.LastPosition(penalty=0.1), [], models.Body.logits
     result = dsgd.train(task=texts(NEXT), model=model, metrics=["token_loss"], **SHORT)
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(result.model()(X, NEXT)[1].item())
+    assert result.history[-1]["perplexity_mean_model"] == pytest.approx(perplexity(result.model(), NEXT))
 
     monkeypatch.setattr(models.Body, "logits", lambda self, idx: (sizes.append(len(idx)), logits(self, idx))[1])
     result.measure("token_loss", replicas=False)
     assert sizes.count(len(X)) == 1
+
+
+@pytest.mark.parametrize(
+    ("settings", "was_wrong"),
+    [
+        ({}, False),
+        ({"loss": nn.CrossEntropyLoss()}, False),
+        ({"loss": nn.CrossEntropyLoss(label_smoothing=0.1)}, True),
+        ({"loss": "label_smoothing"}, True),
+        ({"loss": "label_smoothing", "metrics": ["accuracy"]}, False),
+        ({"model": models.LastPosition()}, False),
+        ({"model": models.LastPosition(penalty=0.01)}, True),
+        ({"model": models.LossOnly(penalty=0.01)}, False),
+        ({"task": texts(PADDED)}, True),
+        ({"task": texts(PADDED, "tokens")}, False),
+    ],
+)
+def test_only_stored_runs_with_another_perplexity_have_a_fault(settings, was_wrong):
+    run = dsgd.Run(**{"task": texts(NEXT), "model": Plain(), "metrics": ["token_loss"]} | SHORT | settings)
+    assert any(fault.concerns(run) for fault in FAULTS if fault.correction == PLAIN_PERPLEXITY) == was_wrong

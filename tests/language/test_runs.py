@@ -30,7 +30,7 @@ def run(tmp_path):
 
 
 def loss_of(model, examples):
-    return cross_entropy(model(torch.from_numpy(examples.x)).mT, torch.from_numpy(examples.y)).item()
+    return cross_entropy(model(torch.from_numpy(examples.x).long()).mT, torch.from_numpy(examples.y)).item()
 
 
 def test_tokens_are_a_length_that_replaces_the_others(run):
@@ -139,10 +139,12 @@ def test_a_run_by_flags_is_extended_by_tokens_and_keeps_its_unit(run, dsgd_comma
 @pytest.mark.slow
 @pytest.mark.filterwarnings("error:There is a performance drop")
 def test_workers_give_the_numbers_of_one_process(run, capfd):
-    run = run.with_settings(model=LastPosition(), n=4, fusion="always")
+    run = run.with_settings(model=LastPosition(penalty=0.1), n=4, fusion="always")
     here, there = (dsgd.train(run, backend=backend) for backend in ("local", {"name": "processes", "actors": 2}))
     for column in ("tokens", "test_loss_mean_model", "perplexity_replicas_mean", "replica_test_losses"):
         assert there.history[-1][column] == pytest.approx(here.history[-1][column], rel=1e-4)
+    plain = loss_of(there.model().logits, run.task.data.load().test)
+    assert there.history[-1]["perplexity_mean_model"] == pytest.approx(math.exp(plain), rel=1e-5)
     assert "performance drop" not in capfd.readouterr().err
 
 

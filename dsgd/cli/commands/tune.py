@@ -41,7 +41,11 @@ def tune(
         ),
     ] = None,
     maximize: Annotated[
-        str | None, typer.Option(metavar="COLUMN", help="Metric to compare; by default the averaged model's accuracy.")
+        str | None,
+        typer.Option(
+            metavar="COLUMN",
+            help="Metric to compare; by default the averaged model's accuracy, or a language model's loss.",
+        ),
     ] = None,
     minimize: Annotated[
         str | None, typer.Option(metavar="COLUMN", help="Metric to compare, or 'steps until COLUMN >= VALUE'.")

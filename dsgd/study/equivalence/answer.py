@@ -38,10 +38,10 @@ from dsgd.study.equivalence.comparison import (
     SHARPNESS_MARGIN,
     TWIN_RATIO,
     best_rival,
+    by_accuracy,
     diverged_seeds,
     failed_seeds,
     failures,
-    has_accuracy,
     is_centralized,
     is_heterogeneous,
     is_mistuned,
@@ -151,7 +151,7 @@ def _test_result(arm: Arm) -> list[str]:
     measure = measure_of(arm)
     test = value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}")
     training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
-    if is_mistuned(arm):
+    if is_mistuned(arm) and measure == "accuracy":
         own, other = (value_of(arm, f"test_accuracy_{model}").estimate for model in (DSGD, reference_of(arm)))
         claim = f"{opening} D-SGD reaches only {own:.0%} test accuracy and {arm.compared_with} {other:.0%}"
         return [f"{claim.replace('%', ' %')} (difference {_difference(test, measure)})"]
@@ -256,7 +256,7 @@ def _rival(arm: Arm) -> list[str]:
         return [NO_STABLE_RIVAL]
     rate = _multiple(arm.rivals[rival])
     subject, sharp = "D-SGD scores", "is {} times as sharp"
-    if not has_accuracy(arm):
+    if not by_accuracy(arm):
         subject, sharp = "D-SGD's excess loss is", "its sharpness ratio {}"
     score = f"{subject} {_score(arm, rival)}"
     chosen = ""
@@ -288,7 +288,7 @@ def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
     if failed := _failures(trained, arms):
         return failed
     in_table = f"{against}, D-SGD's test result {IN_THE_TABLE}"
-    if len({*map(has_accuracy, trained)}) > 1:
+    if len({*map(by_accuracy, trained)}) > 1:
         return [in_table]
 
     measure = measure_of(trained[0])
@@ -359,7 +359,7 @@ def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
         return []
     claim = "D-SGD clearly loses to another centralized learning rate"
     clauses = [outcomes({claim: beaten}, arms), f"{claim} in some settings (see the table)"]
-    if all(map(has_accuracy, beaten)):
+    if all(map(by_accuracy, beaten)):
         clauses.insert(0, outcomes({claim: beaten}, arms, lambda arm: _score(arm, str(best_rival(arm)))))
     return clauses
 

@@ -80,14 +80,14 @@ def compared(arm: Arm) -> Arm:
     return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
 
 
-def has_accuracy(arm: Arm) -> bool:
-    """False for a task without classes."""
-    return value_of(arm, "accuracy_difference").n > 0
+def by_accuracy(arm: Arm) -> bool:
+    """True if the test result is the accuracy. It is the loss for next tokens, and for a task without classes."""
+    return value_of(arm, "accuracy_difference").n > 0 and not arm.by_loss
 
 
 def measure_of(arm: Arm) -> str:
-    """Return "accuracy", or "loss" for a task without classes."""
-    return "accuracy" if has_accuracy(arm) else "loss"
+    """Return "accuracy" or "loss", whichever is the test result."""
+    return "accuracy" if by_accuracy(arm) else "loss"
 
 
 def outcome_against(arm: Arm, model: str, measure: str = "") -> str:

@@ -13,8 +13,8 @@ from dsgd.reports.measurements import AUTO, SPAN, Points, mean_curve
 from dsgd.reports.paper import CUT_BAND, Panel, draw_for_page, drawn, explanations, save
 from dsgd.reports.plots import Series
 from dsgd.statistics import FEW_SEEDS
-from dsgd.study.equivalence.comparison import has_accuracy
-from dsgd.study.equivalence.findings import Arm
+from dsgd.study.equivalence.comparison import by_accuracy
+from dsgd.study.equivalence.findings import Arm, value_of
 from dsgd.study.equivalence.tables import has_batches, models_of
 
 TITLE = "D-SGD, centralized training and SAM on the test set"
@@ -47,11 +47,13 @@ def save_curves(arms: Sequence[Arm], path: Path, sampled: bool = False) -> None:
 
 
 def panels_of(arms: Sequence[Arm], sampled: bool = False) -> list[Panel]:
-    """Return a column for each arm, with the accuracy above the loss.
+    """Return a column for each arm, with the accuracy and the loss. The test result comes first.
 
     Many arms continue in further rows. A single arm has its two panels side by side.
     """
-    names = ["accuracy", "loss"] if any(map(has_accuracy, arms)) else ["loss"]
+    names = ["loss"]
+    if any(value_of(arm, "accuracy_difference").n for arm in arms):
+        names = ["accuracy", "loss"] if any(map(by_accuracy, arms)) else ["loss", "accuracy"]
     columns = columns_for(arms)
     panels = []
     for row, name in enumerate(names):

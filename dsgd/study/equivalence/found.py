@@ -191,7 +191,7 @@ class Found:
         return finished_figure(drawn(panels, ax=ax), out, ax)
 
     def plot_comparison(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Plot each final model's test accuracy against its sharpness.
+        """Plot each final model's test accuracy, or a language model's test loss, against its sharpness.
 
         Args:
             out: A PDF, SVG or PNG file to write.

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dsgd.reports.pages import Table
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.statistics import Interval, log_slope
-from dsgd.study.equivalence.comparison import RATIO, SHARE, TWIN_RATIO, diverged_seeds, has_accuracy, same_rate_outcome
+from dsgd.study.equivalence.comparison import RATIO, SHARE, TWIN_RATIO, by_accuracy, diverged_seeds, same_rate_outcome
 from dsgd.study.equivalence.final_models import RESCALED, reference_of
 from dsgd.study.equivalence.findings import (
     CENTRALIZED_POWER,
@@ -233,13 +233,22 @@ def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
 
     tenths = partial(percent, decimals=1)
     tested = ("D-SGD", reference, "SAM twin", *rivals)
-    by_loss = not any(map(has_accuracy, arms))
-    add_models("test accuracy", "test_accuracy", tenths, tested)
-    add_differences("D-SGD minus {}, in points", "accuracy_difference", points, [reference, "fair twin"])
-    add_models("training accuracy", "train_accuracy", tenths, ("D-SGD", reference))
+    by_loss = not any(map(by_accuracy, arms))
+
+    def add_test_losses(main: Collection[str]) -> None:
+        add_models("test loss", "test_loss", digits, main)
+        add_differences("D-SGD minus {}, in test loss", "loss_difference", digits, [reference])
+
+    if by_loss:
+        add_test_losses(tested)
+    add_models("test accuracy", "test_accuracy", tenths, () if by_loss else tested)
+    add_differences(
+        "D-SGD minus {}, in points", "accuracy_difference", points, () if by_loss else (reference, "fair twin")
+    )
+    add_models("training accuracy", "train_accuracy", tenths, () if by_loss else ("D-SGD", reference))
     add_differences("D-SGD minus {}, in training points", "train_accuracy_difference", points)
-    add_models("test loss", "test_loss", digits, tested if by_loss else ())
-    add_differences("D-SGD minus {}, in test loss", "loss_difference", digits, [reference])
+    if not by_loss:
+        add_test_losses(())
     explained = "gradient difference explained"
     for step in sorted({step for arm in arms for step in arm.course.get("share", ())}):
         add(f"{explained}, step {step}", [arm.course.get("share", {}).get(step, MISSING) for arm in arms], percent)
@@ -378,7 +387,7 @@ def _test_columns(arms: Sequence[Arm]) -> Columns:
     columns["D-SGD's", "result"] = [wrap(_test_result(arm), 11) for arm in arms]
     name = "loss"
     text: Callable[[Interval], str] = digits
-    if any(map(has_accuracy, arms)):
+    if any(map(by_accuracy, arms)):
         name = "accuracy"
         text = partial(percent, decimals=1)
     models = models_of(arms)
@@ -389,7 +398,7 @@ def _test_columns(arms: Sequence[Arm]) -> Columns:
 
 def _difference_columns(arms: Sequence[Arm]) -> Columns:
     measure, unit, text = "loss", "loss", digits
-    if any(map(has_accuracy, arms)):
+    if any(map(by_accuracy, arms)):
         measure, unit, text = "accuracy", "points", points
 
     def same_rate(label: str, name: str, text: Callable[[Interval], str]) -> Columns:

@@ -76,12 +76,17 @@ class Criterion:
         return sum(not self.target.arrival(rows).reached for rows in runs.values()) if self.target else 0
 
 
-def criterion_of(found: Results, maximize: Compared | None, minimize: Compared | None) -> Criterion:
-    """Return what the options of `dsgd.tune` ask for. Raise KnobError if the runs have not measured it."""
+def criterion_of(
+    found: Results, maximize: Compared | None, minimize: Compared | None, by_loss: bool = False
+) -> Criterion:
+    """Return what the options of `dsgd.tune` ask for. Raise KnobError if the runs have not measured it.
+
+    The default is the accuracy, or the loss if the runs have no accuracy or are judged `by_loss`.
+    """
     columns = {name for rows in found.values() for row in rows for name in row if isinstance(row[name], int | float)}
     option, sign = ("maximize", HIGHER) if maximize else ("minimize", LOWER)
     if not (asked := maximize or minimize):
-        return Criterion(ACCURACY, HIGHER) if ACCURACY in columns else Criterion(LOSS, LOWER)
+        return Criterion(ACCURACY, HIGHER) if ACCURACY in columns and not by_loss else Criterion(LOSS, LOWER)
     if callable(asked):
         return Criterion(getattr(asked, "__name__", "score"), sign, asked)
     if asked not in columns and not any(name.startswith("validation_") for name in columns):

@@ -102,7 +102,7 @@ def tune(
         tune_on: Values to use only while tuning, for swept settings outside `by`, such as `{"seed": [100, 101]}`.
         maximize: The score: a column of the runs' metrics, a short name such as "test_accuracy", or a function of a
             run's history. By default dsgd maximizes the averaged model's accuracy, or minimizes its loss if the task
-            is a text file or has no classes.
+            is next-token prediction or has no classes.
         minimize: A score for which lower is better. It may also be the steps, bytes or seconds to a target, as in
             `"steps until test_accuracy_mean_model >= 0.8"`. A run that misses the target scores its whole cost times (1
             + the fraction of its initial distance to the target that remains).

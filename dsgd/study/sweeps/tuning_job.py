@@ -18,6 +18,7 @@ from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
 from dsgd.quantities import DISTANCE
+from dsgd.recording.stored.migrations import keeps_accuracy
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
@@ -34,7 +35,7 @@ from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, without_test_columns
 from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
-from dsgd.training.settings.task_defaults import text_file_of
+from dsgd.training.settings.task_defaults import predicts_tokens, text_file_of
 from dsgd.training.validation.fit import check as check_run
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
@@ -148,10 +149,16 @@ class TuningJob:
         histories: dict[Key, History] = {}
         wanted = {line: values for line, values in self.grids.items() if values}
         lines = [*wanted]
+        by_loss = False
         for room in range(self.widen, -1, -1):
-            histories |= train(self._round(wanted))
+            runs = self._round(wanted)
+            trained = train(runs)
+            if not histories:  # the first round has every arm
+                folders = (path for path, _ in trained._recorded.values())
+                by_loss = any(predicts_tokens(run.task) for run in runs.values()) and not keeps_accuracy(folders)
+            histories |= trained
             found = Results(histories)
-            criterion = criterion_of(found, self.maximize, self.minimize)
+            criterion = criterion_of(found, self.maximize, self.minimize, by_loss)
             choices = {line: self._choice(line, found, criterion, room) for line in lines}
             if not (wanted := {line: [one.wanted] for line, one in choices.items() if one.wanted is not None}):
                 break

@@ -52,6 +52,12 @@ def text_file_of(task: Task) -> Text | None:
     return cast("Text", source) if reads_file(source) else None
 
 
+def predicts_tokens(task: Task) -> bool:
+    """Return True if the labels are the next tokens of a text. Such a task is judged by its loss, not its accuracy."""
+    _, source = _innermost(task)
+    return isinstance(source, Text) or task.data.load().shifted
+
+
 def task_defaults(task: object) -> Mapping[str, Any]:
     """Return the settings of `Run` whose defaults a task replaces."""
     kind, source = _innermost(task)

@@ -10,6 +10,7 @@ from tests.helpers.host import train_on_cpu
 from tests.helpers.labelled_modules import REVERSED, Translator, filled
 from tests.helpers.outputs import CASES, LABELS, Ends, Focal, run_of
 from tests.helpers.supervised import beside_plain_loop
+from tests.models.test_default_own_loss import Bigram, bigram_loss, padded_rows
 
 pytestmark = pytest.mark.gpu
 
@@ -22,10 +23,13 @@ def test_weights_loss_and_accuracy_are_those_of_a_plain_loop(name):
 
 
 def test_the_modules_own_loss_is_found():
-    with pytest.warns(UserWarning, match="trains on the model's loss"):
-        _, gap = beside_plain_loop(
-            filled(Translator()), REVERSED, lambda one, batch: one(**batch)["loss"], device="cuda"
-        )
+    _, gap = beside_plain_loop(filled(Translator()), REVERSED, lambda one, batch: one(**batch)["loss"], device="cuda")
+    assert gap < 1e-4
+
+
+@pytest.mark.parametrize("padding", [-1, -100])
+def test_a_module_gets_the_padding_that_it_ignores(padding):
+    _, gap = beside_plain_loop(Bigram(-1), padded_rows(padding), bigram_loss, device="cuda")
     assert gap < 1e-4
 
 

@@ -1,4 +1,4 @@
-"""A plain PyTorch loop of D-SGD on a ring of 4, as the judge of supervised tasks."""
+"""A plain PyTorch loop of D-SGD on a ring of 4 or on one node, as the judge of supervised tasks."""
 
 from copy import deepcopy
 
@@ -35,9 +35,10 @@ def flat(model):
     return parameters_to_vector(model.parameters()).detach().cpu()
 
 
-def beside_plain_loop(model, items, loss_of, read=None, steps=3, lr=0.2, **settings):
+def beside_plain_loop(model, items, loss_of, read=None, steps=3, lr=0.2, n=4, **settings):
     """Train on full batches. Return dsgd's result, and its largest gap to the loop in weights or in the test loss."""
-    shards = [items[j::4] for j in range(4)]
+    shards = [items[j::n] for j in range(n)]
+    mixing = RING if n == 4 else torch.ones(1, 1)
     models = [deepcopy(model).train() for _ in shards]
     for _ in range(steps):
         grads = [
@@ -45,12 +46,12 @@ def beside_plain_loop(model, items, loss_of, read=None, steps=3, lr=0.2, **setti
             for one, shard in zip(models, shards, strict=True)
         ]
         gradient = torch.stack([torch.cat([one.flatten() for one in each]) for each in grads])
-        weights = RING @ torch.stack([flat(one) for one in models]) - lr * gradient
+        weights = mixing @ torch.stack([flat(one) for one in models]) - lr * gradient
         for one, row in zip(models, weights, strict=True):
             vector_to_parameters(row.clone(), one.parameters())
     task = per_replica(shards, items, **read or {})
-    result = dsgd.train(task=task, model=model, topology="ring", n=4, batch_size="full", lr=lr, steps=steps, **settings)
-    leaves = [result.params[name].reshape(4, -1) for name, _ in model.named_parameters()]
+    result = dsgd.train(task=task, model=model, topology="ring", n=n, batch_size="full", lr=lr, steps=steps, **settings)
+    leaves = [result.params[name].reshape(n, -1) for name, _ in model.named_parameters()]
     gaps = torch.cat(leaves, dim=1).cpu() - weights
     loss = loss_of(result.model().cpu(), default_collate(items)).detach()
     return result, torch.maximum(gaps.abs().max(), (result.history[-1]["test_loss_mean_model"] - loss).abs()).item()

@@ -51,19 +51,12 @@ def pairs():
         (models.LossOnly(penalty=0.1), {}, own_loss),
         (models.LogitsOnly(penalty=0.1), {}, task_loss),
         (models.AllPositions(), {}, task_loss),
-        (models.AllPositions(penalty=0.1), {"loss": "of_model"}, own_loss),
+        (models.AllPositions(penalty=0.1), {}, own_loss),
     ],
 )
 def test_a_model_with_targets_trains_as_in_a_plain_loop(model, settings, judge):
     _, gap = beside_plain_loop(model, PAIRS, judge, {"labels": "tokens"}, **settings)
     assert gap < 1e-5
-
-
-def test_a_model_that_works_without_targets_keeps_the_tasks_loss_and_its_auxiliary_loss_is_reported():
-    with pytest.warns(UserWarning, match="trains on the task's loss: say loss='of_model'"):
-        result, gap = beside_plain_loop(models.AllPositions(penalty=0.1), PAIRS, task_loss, {"labels": "tokens"})
-    assert gap < 1e-5
-    assert not result.run.checks.loss.takes_own
 
 
 def test_rows_of_tokens_reach_targets_without_the_ignored_label():
@@ -173,11 +166,18 @@ class TwoLosses(models.LastPosition):
         return logits, logits.square().mean(), loss
 
 
-def test_a_head_that_starts_at_zero_is_not_taken_for_one_that_shifts():
+class OtherName(models.Body):
+    def forward(self, idx, y):
+        return self.loss(self.logits(idx), y)
+
+
+def test_a_head_that_starts_at_zero_is_not_taken_for_one_that_shifts(tmp_path):
     model = models.NotShifting()
     model.head.weight = torch.nn.Parameter(torch.zeros(24, 4))
     result = dsgd.train(task=pairs(), model=model, loss="of_model", **SHORT)
     assert result.history[-1]["test_loss_mean_model"] < math.log(24)
+    with pytest.raises(KnobError, match="copying the input tokens"):
+        dsgd.train(task=text_task(tmp_path), model=model, loss="of_model", **SHORT)
 
 
 def test_wider_logits_in_a_tuple_train_also_on_the_built_in_text():
@@ -199,6 +199,7 @@ def test_wider_logits_in_a_tuple_train_also_on_the_built_in_text():
         ({"model": models.LastPosition(), "loss": "label_smoothing"}, r"shape \(2, 1, 24\).*leave loss out"),
         ({"model": TwoLosses()}, "2 scalars; return one"),
         ({"model": "neural_lm"}, "use gpt"),
+        ({"model": OtherName()}, "`y` among the inputs; if it takes the labels, name it `targets`$"),
     ],
 )
 def test_a_model_that_does_not_fit_the_file_is_refused_before_training(settings, message, tmp_path):

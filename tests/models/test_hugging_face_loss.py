@@ -13,6 +13,7 @@ from dsgd.data import from_torch
 from dsgd.gossip import Local
 from dsgd.training.engine.evaluation.measuring import whole_snapshot
 from dsgd.training.engine.simulation import Simulation
+from dsgd.training.validation.module_check import replaces_loss
 from tests.helpers.supervised import beside_plain_loop
 
 transformers = pytest.importorskip("transformers")
@@ -144,6 +145,34 @@ def bart():
     return transformers.BartForConditionalGeneration(config)
 
 
+def mixtral(**settings):
+    sizes = {"hidden_size": 8, "intermediate_size": 8, "num_attention_heads": 2, "num_key_value_heads": 2}
+    config = transformers.MixtralConfig(**sizes, vocab_size=30, num_hidden_layers=1, num_local_experts=4, **settings)
+    return transformers.MixtralForCausalLM(config)
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+@pytest.mark.parametrize("n", [1, pytest.param(4, marks=pytest.mark.thorough)])
+def test_mixtral_trains_with_its_router_loss(n):
+    torch.manual_seed(0)
+    model = mixtral(output_router_logits=True).train()
+    rows = [{"input_ids": a, "attention_mask": b, "labels": c} for a, b, c in zip(IDS, MASK, TOKENS, strict=True)]
+    result, gap = beside_plain_loop(model, rows, lambda one, batch: one(**batch).loss, steps=10, n=n)
+    assert gap < 1e-5
+    assert result.run.checks.loss.takes_own
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("build", "texts"), [(gpt, CAUSAL), (mixtral, CAUSAL), (masked, MASKED), (classifier, CLASSES)]
+)
+def test_a_loss_without_a_further_term_takes_the_fast_path(build, texts):
+    ids, labels, kind = texts
+    rows = [{"input_ids": a, "attention_mask": b, "labels": c} for a, b, c in zip(ids, MASK, labels, strict=True)]
+    run = dsgd.Run(task=from_torch(rows, rows, labels=kind), model=build().train(), n=2, batch_size=2, steps=1)
+    assert not replaces_loss(run)
+
+
 def multi_label():
     config = transformers.BertConfig(**BERT, num_labels=3, problem_type="multi_label_classification")
     return transformers.BertForSequenceClassification(config)
@@ -163,7 +192,6 @@ PIXELS = torch.randn(8, 3, 16, 16, generator=SEEDED)
 
 
 @pytest.mark.thorough
-@pytest.mark.filterwarnings("ignore:loss. on 3 examples.*trains on the model's loss")
 @pytest.mark.parametrize(
     ("build", "columns", "kind"),
     [
@@ -195,8 +223,7 @@ def test_the_comparison_leaves_a_regression_and_the_models_config_alone():
     """Given these labels, BERT would set its problem_type to multi-label classification."""
     model, labels = classifier().train(), IDS[:, :3] / 10
     rows = [{"input_ids": a, "attention_mask": b, "labels": c} for a, b, c in zip(IDS, MASK, labels, strict=True)]
-    with pytest.warns(UserWarning, match="trains on the task's loss"):
-        result = dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=2, steps=1)
+    result = dsgd.train(task=from_torch(rows, rows), model=model, n=2, batch_size=2, steps=1)
     assert model.config.problem_type is result.model().config.problem_type is None
     wanted = (result.model()(**TEXTS).logits - labels).square().mean().item()
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)

@@ -1,4 +1,4 @@
-"""If a run names no loss, the loss that the module returns for `labels=` is compared with the task's."""
+"""If a run names no loss, the loss that the module returns for `labels=` is the run's, unless it is unfit."""
 
 import pickle
 import shutil
@@ -53,11 +53,6 @@ class Hooks(Tagger):
         return super().forward(input_ids, labels)
 
 
-def per_text(model, batch):
-    each = functional.cross_entropy(model(batch["input_ids"])["logits"].mT, batch["labels"], reduction="none")
-    return (each.sum(dim=1) / (batch["labels"] >= 0).sum(dim=1)).mean()
-
-
 def own(model, batch):
     return model(**batch)["loss"]
 
@@ -78,29 +73,29 @@ CLASSES = [{"input_ids": ids, "labels": ids[0] % 3} for ids in IDS]
 PADDED = [row | {"labels": row["labels"].masked_fill(torch.arange(5) > i, -100)} for i, row in enumerate(REVERSED)]
 COPIED = [{"input_ids": ids, "labels": ids} for ids in IDS]
 NEXT = [{"input_ids": ids[:-1], "labels": ids[1:]} for ids in IDS]
-NUMBERS, TAKEN, KEPT = {"read": {"labels": "numbers"}}, "trains on the model's loss", "trains on the task's loss"
+NUMBERS = {"read": {"labels": "numbers"}}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "rows", "settings", "judge", "said"),
     [
-        (Translator(), REVERSED, {}, own, TAKEN),
-        (Translator(), REVERSED, {"loss": nn.CrossEntropyLoss()}, unshifted, "decoder_input_ids"),
-        (Margin(), CLASSES, {}, unshifted, KEPT),
-        (Language(shifts=False), PADDED, {}, per_text, "labels='tokens'"),
+        (Translator(), REVERSED, {}, own, None),
+        (Margin(), CLASSES, {}, own, None),
+        (Margin(), CLASSES, {"loss": nn.CrossEntropyLoss()}, unshifted, None),
+        (Language(shifts=False), PADDED, {}, own, None),
         (Hooks(), TAGGED, {}, own, None),
         (NeedsLabels(), REVERSED, {}, own, None),
         (Tagger(), TAGGED, {}, own, None),
-        (Tagger(), TAGGED, NUMBERS, own, TAKEN),
-        (Tagger(problem_type=None), TAGGED, NUMBERS, squared, KEPT),
+        (Tagger(), TAGGED, NUMBERS, own, None),
+        (Tagger(problem_type=None), TAGGED, NUMBERS, squared, None),
         (Language(shifts=True), COPIED, {"read": {"labels": "next_token"}}, own, None),
-        (Language(shifts=True, penalty=1e-3), COPIED, {"read": {"labels": "next_token"}}, shifted, KEPT),
+        (Language(shifts=True, penalty=1e-3), COPIED, {"read": {"labels": "next_token"}}, own, None),
         (Language(shifts=False), COPIED, {"read": {"labels": "next_token"}}, shifted, None),
         (Language(shifts=True), NEXT, {}, unshifted, None),
         (Language(shifts=True, penalty=1e-2), NEXT, {}, unshifted, "input tokens with labels='next_token'"),
         (Language(shifts=False, penalty=1e-2), COPIED, {"read": {"labels": "next_token"}}, shifted, "to `targets`"),
-        (Language(shifts=True), REVERSED, {}, unshifted, KEPT),
+        (Language(shifts=True), REVERSED, {}, own, None),
     ],
 )
 def test_the_run_takes_the_right_loss_and_reports_a_difference(model, rows, settings, judge, said):
@@ -122,8 +117,7 @@ def test_the_comparison_works_in_float64_and_for_a_function_and_workers_get_the_
         batch_size=4,
         steps=2,
     )
-    with pytest.warns(UserWarning, match=TAKEN):
-        result = dsgd.train(run)
+    result = dsgd.train(run)
     wanted = own(result.model(), default_collate(REVERSED)).item()
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)
     assert pickle.loads(pickle.dumps(run)).checks.loss.takes_own
@@ -137,8 +131,9 @@ def test_the_comparison_works_in_float64_and_for_a_function_and_workers_get_the_
             Translator(),
             REVERSED,
             {"metrics": ["uncertainty"]},
-            "needs its own loss; expected a run without uncertainty",
+            "^loss: .*expected a run without uncertainty, or a named loss=",
         ),
+        (Translator(), REVERSED, {"loss": nn.CrossEntropyLoss()}, "^loss: .*expected loss='of_model'"),
     ],
 )
 def test_a_module_that_cannot_train_on_its_own_loss_is_refused_with_the_cause(model, rows, settings, words):
@@ -159,7 +154,6 @@ def build(shape, classes):
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:loss. on 3 examples")
 @pytest.mark.parametrize(("name", "wrong"), [("translator", True), ("tagger", True), ("named", False)])
 def test_folders_of_0_3_0_warn_and_do_not_continue_if_their_loss_was_wrong(name, wrong, tmp_path, capsys):
     folder = shutil.copytree(Path(__file__).with_name("losses_0_3_0") / name, tmp_path / name)

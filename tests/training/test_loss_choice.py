@@ -90,7 +90,6 @@ class SoftmaxInEvaluation(Ends):
     ("model", "labels", "loss", "said"),
     [
         (partial(Ends, 2, lambda z: (z / 50).sigmoid()), "binary", "of_task", "cannot tell which loss fits"),
-        (partial(SoftmaxInEvaluation, 3), "classes", "of_task", "cannot choose one loss"),
         (partial(Ends, 3, nn.Softmax(1)), "classes", nn.CrossEntropyLoss(), "loss of logits, but .* probabilities"),
         (partial(Ends, 3), "classes", nn.NLLLoss, "loss of log-probabilities, but .* logits"),
         (partial(Ends, 1, torch.sigmoid), "binary", nn.BCEWithLogitsLoss(), "loss='binary_cross_entropy'"),
@@ -158,11 +157,20 @@ def test_a_per_example_loss_that_reads_its_batch_stays_as_it_is():
     assert_as_in_pytorch(Ends(3), LABELS["classes"], lambda *both: balanced(*both).mean(), loss=balanced)
 
 
-def test_a_loss_with_parameters_causes_a_warning():
+def test_probabilities_in_evaluation_alone_are_refused_unless_the_outputs_are_named():
+    create = partial(run_of, partial(SoftmaxInEvaluation, 3), LABELS["classes"], steps=1)
+    with pytest.raises(ValueError, match=r"^loss: .*probabilities in evaluation mode.*loss.outputs=logits"):
+        dsgd.train(create())
+    found = dsgd.train(create(loss={"name": "cross_entropy", "outputs": "logits"}))
+    torch.testing.assert_close(found.params, dsgd.train(run_of(partial(Ends, 3), LABELS["classes"], steps=1)).params)
+
+
+def test_a_loss_with_parameters_is_refused_unless_they_are_frozen():
     loss = Focal()
     loss.centres = nn.Parameter(torch.zeros(3))
-    with pytest.warns(UserWarning, match="which dsgd does not train"):
+    with pytest.raises(ValueError, match=r"^loss: .*trainable parameters.*requires_grad_\(False\)"):
         dsgd.train(run_of(Ends(3), LABELS["classes"], loss=loss))
+    assert dsgd.train(run_of(Ends(3), LABELS["classes"], loss=loss.requires_grad_(False), steps=1)).history
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.data.conversion.labels import Kind, NameOf, converted, kind_of
+from dsgd.data.conversion.labels import Kind, NameOf, converted, kind_of, padding_label
 from dsgd.data.conversion.scales import large_labels, unscaled_inputs
 from dsgd.data.conversion.token_labels import NOT_SHIFTED
 from dsgd.data.described import Column, Description
@@ -77,6 +77,7 @@ def assembled(
     label_shape, shifted = like.shape[1:] if like.ndim > 2 else (), labels == "next_token"
     # All counted pixels of a mini-batch weigh the same, as in torch.
     by_token = labels in ("tokens", "next_token") or (kind == "positions" and bool(label_shape))
+    padding = padding_label(train.y, test.y) if kind == "positions" else IGNORED
     train = _rounded(train, converted(train.y, kind, "train, example", like, by_token, name_of[0]))
     test = _rounded(test, converted(test.y, kind, "test, example", like, by_token, name_of[1]))
     if train.shape != test.shape:
@@ -112,6 +113,7 @@ def assembled(
     )
     open_classes = classes is None and kind in ("classes", "positions")
     data = replace(data, by_token=by_token, shifted=shifted, open_classes=open_classes, **form or {})
+    data = replace(data, padding_label=padding)
     return data if sha256 else replace(data, sha256=_digest(data))
 
 
@@ -166,6 +168,8 @@ def _digest(data: DataSet) -> str:
         found.update(f"{data.label_shape} {data.criterion}".encode())
     flags = {"by token": data.by_token, "shifted": data.shifted, "open padding": data.open_padding, "trims": data.trims}
     found.update("".join(name for name, holds in flags.items() if holds).encode())
+    if data.padding_label != IGNORED:
+        found.update(f"padding label {data.padding_label}".encode())
     if data.tokens and data.pad_id is not None:
         found.update(f"pad id {data.pad_id}".encode())
     return found.hexdigest()

@@ -59,6 +59,12 @@ def kind_of(y: Array, kind: Kind) -> Targets | Literal["binary"]:
     return "numbers" if y.dtype.kind == "f" else "positions"
 
 
+def padding_label(*splits: Array) -> int:
+    """Return the negative number that pads rows of labels (N, T). Readers may have added -100 beside it."""
+    found = [y[(y <= -1) & (y > -MOST_CLASSES) & (y != IGNORED)] for y in splits if y.ndim == 2]
+    return next((int(labels[0]) for labels in found if labels.size), IGNORED)
+
+
 NameOf = Callable[[int], str] | None  # names the example of a row, if the rows are joined from several sources
 
 
@@ -76,6 +82,8 @@ def converted(
         shapes = "one number" if kind == "classes" else "a row of numbers"
         wanted = f"{like.shape[1:]}, as in training" if y.shape[1:] != like.shape[1:] else shapes
         raise InputError(f"{at} 0: got a label of shape {y.shape[1:]}; expected {wanted}, for labels that are {kind}")
+    if kind == "positions" and (padding := padding_label(y)) != IGNORED:
+        y = np.where(y == padding, IGNORED, y)
     with np.errstate(over="ignore", invalid="ignore"):
         rows = y.reshape(len(y), -1).astype(np.float32)
         are_classes = (rows >= 0) & (rows < MOST_CLASSES) & (rows % 1 == 0)
@@ -86,7 +94,7 @@ def converted(
         "binary": (((rows == 0) | (rows == 1)).all(axis=1), "only 0 and 1"),
         "positions": (
             (are_classes | (rows == IGNORED)).all(axis=1) & are_classes.any(axis=None if by_token else 1),
-            f"at each position the number of a class, or at some {IGNORED}",
+            f"at each position the number of a class, or at some {IGNORED} (in rows, any one negative number)",
         ),
     }[kind]
     if kind == "classes" and (y == UNLABELLED).all() and not (like == UNLABELLED).all() and len(y) > 1:

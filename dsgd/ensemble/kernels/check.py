@@ -21,6 +21,7 @@ from dsgd.ensemble.kernels.batched_network import DETERMINISTIC, Network
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last, ordinary_calls
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.kernels.interface import Kernels, queues
+from dsgd.ensemble.kernels.model_loss import ModelLoss
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.kernels.plain import Plain
 from dsgd.ensemble.kernels.trial import ROWS, Examples, ShapesChange, Taken, Trial, rows_of
@@ -58,16 +59,22 @@ class LossComparison:
     """The result of comparing the task's loss with the module's own.
 
     Args:
-        warning: The difference, for the user; empty if there is none.
+        warning: Why the run leaves out the module's loss, for the user; else empty.
         takes_own: The run trains on the module's loss.
         only_own: The task's loss cannot be computed for this module.
         failure: If neither loss can be computed, the error of the module's own.
+        own: The way to hand the labels to the module, if one works.
+        decodes: The logits of each position depend on the labels, as those of a decoder do.
+        declares: A `problem_type` of Hugging Face names the loss of these labels.
     """
 
     warning: str = ""
     takes_own: bool = False
     only_own: bool = False
     failure: str = ""
+    own: ModelLoss | None = None
+    decodes: bool = False
+    declares: bool = False
 
 
 @dataclass

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeGuard
 
-from dsgd.ensemble.kernels.arguments import Call, parameter_names, trimmed
+from dsgd.ensemble.kernels.arguments import Call, outputs_in, parameter_names, trimmed
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, losses_of, padded
 from dsgd.errors import KnobError
 
@@ -42,6 +42,11 @@ class ModelLoss:
         parameter: The parameter of `forward` that takes the labels.
         drops_last: The last position has no label and stays out of the pass, since not every module ignores -100.
         for_perplexity: The score of the logits is their plain cross-entropy, in place of their accuracy.
+        padding: The label that the module gets at positions that do not count.
+        number_shape: The shape in which the module gets a label that is one number, () or (1,); None as it is stored.
+        as_floats: The module gets its two classes as floats, as a binary loss needs them.
+        loss_anywhere: The loss is the only scalar of a tuple. Otherwise it must be the first item.
+        logits_apart: An evaluation takes the logits from a second pass, without labels.
     """
 
     shapes: tuple[tuple[int, ...], ...]
@@ -54,6 +59,11 @@ class ModelLoss:
     parameter: str = LABELS
     drops_last: bool = False
     for_perplexity: bool = False
+    padding: int = IGNORED
+    number_shape: tuple[int, ...] | None = None
+    as_floats: bool = False
+    loss_anywhere: bool = False
+    logits_apart: bool = False
 
     def packed(self, x: Tensor, y: Tensor) -> Tensor:
         """Return inputs and labels side by side, (..., B, numbers). An x that has its labels stays as it is."""
@@ -100,16 +110,24 @@ class ModelLoss:
             # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
             counts, second = (self.predicted(y) != IGNORED).any(), torch.arange(y.shape[1], device=y.device) == 1
             labels = labels.where(counts | ~second, 0)
+            if self.padding != IGNORED:
+                labels = labels.where(labels != IGNORED, self.padding)
+        if self.number_shape is not None:
+            labels = labels.reshape(len(y), *self.number_shape)
+        if self.as_floats:
+            labels = labels.to(x.dtype)
         if self.drops_last:
             labels = labels[:, :-1].contiguous()
         shape = call.layout.label_shape
         named[self.parameter] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
         returned = module(*ordered, **(trimmed(named) if call.trims else named))
-        loss, logits = _loss_and_logits(returned, self.parameter)
+        loss, logits = _loss_and_logits(returned, self.loss_anywhere)
         if loss is None:
             loss = self._loss_of_logits(logits, labels)
         if counts is not None:
             loss = loss * counts
+        if self.logits_apart:
+            logits = None if torch.is_grad_enabled() else self.without_labels(call, module, x)
         if logits is None:
             return loss, None
         if self.targets == "positions" and logits.shape[:-1] == (labels.numel(),):  # as flattened for the loss
@@ -118,15 +136,20 @@ class ModelLoss:
             logits = padded(logits, y.shape[1])
         return loss, call.layout(logits, len(x))
 
+    def without_labels(self, call: Call, module: Callable[..., Any], x: Tensor) -> Tensor:
+        """Return the module's outputs, before the call's layout, for the inputs that it gets with its labels."""
+        outputs = outputs_in(call.returned(module, x[:, :-1] if self.drops_last else x), call.item)
+        return padded(outputs, x.shape[1]) if self.drops_last and outputs.dim() == 3 else outputs
+
     def _loss_of_logits(self, logits: Tensor | None, labels: Tensor) -> Tensor:
         """Return the cross-entropy of a language model that returns only logits for its `targets`."""
         from torch.nn.functional import cross_entropy
 
         is_language_model = self.parameter == TARGETS and self.targets == "positions"
         if is_language_model and logits is not None and logits.shape[:-1] in (labels.shape, (labels.numel(),)):
-            return cross_entropy(logits.flatten(0, -2), labels.flatten())
+            return cross_entropy(logits.flatten(0, -2), labels.flatten(), ignore_index=self.padding)
         given = "no loss" if logits is None else f"outputs of shape {tuple(logits.shape)}"
-        wanted = "one number for the mini-batch: alone, as `loss` in a mapping or an object, or first in a tuple"
+        wanted = "one number for the mini-batch: alone, as `loss` in a mapping or an object, or in a tuple"
         got = f"of_model, and a model that returns {given} when given {self.parameter}"
         raise KnobError("loss", f"got {got}; expected {wanted}")
 
@@ -141,15 +164,14 @@ class ModelLoss:
         return x, y.long() if self.targets in ("classes", "positions") else y
 
 
-def _loss_and_logits(returned: Any, parameter: str) -> tuple[Tensor | None, Tensor | None]:
+def _loss_and_logits(returned: Any, anywhere: bool) -> tuple[Tensor | None, Tensor | None]:
     """Return the scalar loss and the logits among a module's results, each if it is there."""
     import torch
 
     if isinstance(returned, Mapping):
         loss, logits = returned.get("loss"), returned.get("logits")
     elif isinstance(returned, tuple | list) and not hasattr(returned, "loss"):
-        # With `labels` only the first item can be the loss, so that (logits, penalty) trains on the logits.
-        items = _scalar_first(returned) if parameter == TARGETS else returned
+        items = _scalar_first(returned) if anywhere else returned
         loss, logits = (*items, None, None)[:2]
     else:
         loss, logits = getattr(returned, "loss", returned), getattr(returned, "logits", None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import warnings
 from bdb import BdbQuit
 from collections.abc import Callable
 from copy import deepcopy
@@ -77,10 +76,6 @@ def per_example(loss: Any, data: DataSet, model: ModelOutputs, plain: bool = Fal
 
     if str(getattr(loss, "__module__", "")).startswith("dsgd."):
         return loss
-    if isinstance(loss, torch.nn.Module) and any(leaf.requires_grad for leaf in loss.parameters()):
-        warnings.warn(
-            "loss: got a loss with parameters, which dsgd does not train; move them into the model", stacklevel=1
-        )
     threshold = threshold_of(loss)
     if threshold is None and data.is_binary and (model.single or data.targets == "numbers"):
         threshold = THRESHOLDS[model.kind]

@@ -43,7 +43,7 @@ class OwnLoss(Protocol):
 
 @dataclass(frozen=True)
 class OfTask:
-    """The loss that fits the labels and the model's outputs: cross-entropy, binary cross-entropy or squared error."""
+    """The model's own loss, or else the one that fits its outputs: (binary) cross-entropy or squared error."""
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from dsgd.ensemble.kernels.outputs import Activation, ModelOutputs
 from dsgd.errors import KnobError, bad_value
 from dsgd.models import Linear
 from dsgd.models.model import is_users
-from dsgd.training.recipe.batch_loss import per_example
+from dsgd.training.recipe.batch_loss import BatchLoss, per_example
 from dsgd.training.recipe.losses import (
     OF_CLASSES,
     OF_LOG_PROBABILITIES,
@@ -28,7 +28,7 @@ from dsgd.training.recipe.losses import (
 )
 from dsgd.training.recipe.pretraining import Pretrained
 from dsgd.training.validation.model_outputs import inspect_outputs
-from dsgd.training.validation.own_loss import takes_own_loss
+from dsgd.training.validation.own_loss import compare_losses
 
 if TYPE_CHECKING:
     from torch import nn
@@ -47,14 +47,17 @@ WORDS = {
 
 def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Loss:
     """Return the loss that the run trains on. The first call with a `real` module decides, once per run."""
-    if isinstance(run.loss, OfModel) or data.criterion == "output":
+    checks = run.checks
+    if data.criterion == "output":
         return run.loss
-    if takes_own_loss(run, data, module, real):
-        return OfModel()
-    if real and run.checks.outputs is None and is_users(run.model):
+    takes_own = isinstance(run.loss, OfModel) or (checks.loss and checks.loss.takes_own)
+    if real and checks.outputs is None and is_users(run.model) and not takes_own:
         # An augmentation would turn ids into other ids.
-        run.checks.outputs = inspect_outputs(data, module, real, may_be_ids=not run.augment)
-    return fitting_loss(run, data)
+        checks.outputs = inspect_outputs(data, module, real, may_be_ids=not run.augment)
+    loss = fitting_loss(run, data)
+    if real and (checks.loss is None or checks.loss.failure):  # a dry run may have failed for want of the GPU
+        checks.loss = compare_losses(run, data, module, real, criterion(loss, data), call_for(run, data, module, loss))
+    return OfModel() if checks.loss and checks.loss.takes_own else loss
 
 
 def _outputs_of(run: Run, data: DataSet) -> ModelOutputs:
@@ -97,10 +100,34 @@ def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:
 
 def call_for(run: Run, data: DataSet, module: nn.Module, loss: Loss) -> Call:
     """Return the way to call the module, so that its outputs reach the chosen loss in the form that it takes."""
-    outputs = _outputs_of(run, data)
+    outputs, found = _outputs_of(run, data), run.checks.loss
+    if found and found.takes_own and not found.only_own:
+        loss = fitting_loss(run, data)  # which tells how to read an accuracy from the outputs
     call = data.call(module, threshold_of(criterion(loss, data)))
     layout = replace(call.layout, activation=activation_of(run, data, loss))
     return replace(call, tokens=call.tokens or outputs.tokens, item=outputs.item, layout=layout)
+
+
+def doubt_of_loss(run: Run, data: DataSet, loss: Loss) -> KnobError | None:
+    """Return the refusal of a chosen loss that would not train or evaluate what the user wrote; else None."""
+    from torch import nn
+
+    function = loss.function if isinstance(loss, BatchLoss) else loss
+    if isinstance(function, nn.Module) and any(leaf.requires_grad for leaf in function.parameters()):
+        wanted = "them in a model that takes `labels` and returns its loss, or frozen by loss.requires_grad_(False)"
+        return KnobError("loss", f"got a loss with trainable parameters, which dsgd would not train; expected {wanted}")
+    if isinstance(loss, OfModel):
+        return None
+    if run.checks.loss and run.checks.loss.decodes:
+        given = "a model whose logits depend on its labels, and a loss that withholds them from its decoder"
+        wanted = "loss='of_model' with labels='tokens' in the reader, or decoder_input_ids in the examples"
+        return KnobError("loss", f"got {given}; expected {wanted}")
+    says_logits = isinstance(run.loss, CrossEntropy | BinaryCrossEntropy) and run.loss.outputs == "logits"
+    if _outputs_of(run, data).changes_in_evaluation and data.criterion not in REGRESSIONS and not says_logits:
+        given = "a model that returns logits in training mode and probabilities in evaluation mode"
+        wanted = f"logits in both; loss={_entropy_name(run, data)} with loss.outputs=logits accepts wrong test losses"
+        return KnobError("loss", f"got {given}; expected {wanted}")
+    return None
 
 
 def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
@@ -111,11 +138,6 @@ def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
         raise KnobError("loss.outputs", f"got {got}; expected loss.outputs=auto")
     if outputs.item is not None and not outputs.others_are_none:
         _warn(f"model: got several outputs; dsgd trains on item {outputs.item!r} alone, whose shape fits the labels")
-    if outputs.changes_in_evaluation and data.criterion not in REGRESSIONS:
-        _warn(
-            "model: got logits in training mode and probabilities in evaluation mode, so dsgd cannot choose one loss "
-            "for both, and its evaluations are wrong; return logits in both modes"
-        )
     if isinstance(run.loss, OfTask) and isinstance(loss, CrossEntropy) and not outputs.normalized:
         _warn(
             "loss: got outputs in [0, 1] that do not sum to 1 over the classes, as after a sigmoid. dsgd cannot tell "
@@ -125,8 +147,12 @@ def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
     if isinstance(run.pretraining, Pretrained) and outputs.kind == "probabilities":
         _warn("pretraining: got a model that returns probabilities, which pre-training takes for logits; return logits")
     if (taken := _outputs_taken(loss)) and outputs.kind not in taken and run.checks.outputs:
-        name = "binary_cross_entropy" if outputs.single or data.targets == "numbers" else "cross_entropy"
+        name = _entropy_name(run, data)
         _warn(f"loss: got a loss of {WORDS[taken[0]]}, but the model returns {WORDS[outputs.kind]}; say loss={name!r}")
+
+
+def _entropy_name(run: Run, data: DataSet) -> str:
+    return "binary_cross_entropy" if _outputs_of(run, data).single or data.targets == "numbers" else "cross_entropy"
 
 
 def _outputs_taken(loss: Loss) -> tuple[str, ...]:

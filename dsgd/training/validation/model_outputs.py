@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -13,11 +13,11 @@ from dsgd.data.conversion.labels import SUM_TOLERANCE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arguments import Call, naming_failures, outputs_in
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.model_loss import LABELS, label_parameter
 from dsgd.ensemble.kernels.module_copies import cpu_copy
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.modules.real import RealModule, refusing_gpu
 from dsgd.errors import KnobError
+from dsgd.training.validation.trial_passes import MOST_PERTURBED
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
 
 NOISE_SCALES = (0.1, 1.0, 10.0) * 16
-MOST_PERTURBED = 2**16  # numbers of a parameter; biases and heads suffice, and a large model is not copied
 SATURATED = 1e-6  # the distance from 0 and 1 that no logit reaches by chance
 
 
@@ -62,8 +61,7 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
         outputs = returned[call.item]
 
     found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
-    # With `labels`, a None may become a loss that nobody has compared with the task's.
-    if isinstance(returned, tuple | list) and label_parameter(module) != LABELS:
+    if isinstance(returned, tuple | list):
         found = replace(found, others_are_none=sum(output is not None for output in returned) == 1)
     if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
         return found
@@ -72,7 +70,7 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     if outputs.max() <= 0 and not binary and _sum_to_one(outputs.exp()):
         return replace(found, kind="log_probabilities", normalized=True)
     if x.is_cuda and (outputs.max() <= 0 or _in_unit_interval(outputs)):
-        module, x = _on_cpu_if_possible(call, module, x)
+        module, x = on_cpu_if_possible(call, module, x)
     if outputs.max() <= 0 and binary and _always_probabilities(call, module, x, logarithms=True):
         return replace(found, kind="log_probabilities")
     if not _in_unit_interval(outputs) or not _always_probabilities(call, module, x):
@@ -85,8 +83,10 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     return replace(found, kind="probabilities", normalized=normalized)
 
 
-def _on_cpu_if_possible(call: Call, module: nn.Module, x: Tensor) -> tuple[nn.Module, Tensor]:
-    """Return CPU copies for `_perturbed`, whose large weights may push a computed index out of range.
+def on_cpu_if_possible(
+    call: Callable[[nn.Module, Tensor], object], module: nn.Module, x: Tensor
+) -> tuple[nn.Module, Tensor]:
+    """Return CPU copies for passes with large weights or unknown labels, which may push an index out of range.
 
     A module that needs its GPU stays there, because the choice of its loss depends on these passes.
     """

@@ -1,32 +1,42 @@
-"""Compare the task's loss with the loss that a module returns for `labels=` or `targets=`."""
+"""Find the loss that a module returns for `labels=` or `targets=`, and whether the task's loss may stand for it."""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from itertools import product
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import proposed
 from dsgd.ensemble.kernels.check import LossComparison
-from dsgd.ensemble.kernels.criteria import IGNORED, token_weights
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, binary_cross_entropy, token_weights
+from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
+from dsgd.ensemble.kernels.outputs import ModelOutputs
+from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics import ClassAccuracy, Drift, GaussNewton, Uncertainty
 from dsgd.training.recipe.losses import OfModel, OfTask
 from dsgd.training.validation import trial_passes
-from dsgd.training.validation.model_outputs import inspect_outputs
+from dsgd.training.validation.model_outputs import on_cpu_if_possible
 
 if TYPE_CHECKING:
-    from torch import nn
+    from torch import Tensor, nn
 
     from dsgd.data import DataSet
-    from dsgd.ensemble.modules.real import RealModule
+    from dsgd.ensemble.kernels import Criterion, Network
+    from dsgd.ensemble.kernels.arguments import Call
+    from dsgd.ensemble.kernels.trial import Examples
     from dsgd.training.run import Run
 
+MOST_CLASSES = 31  # of which an example is tried, in ten passes
+OTHER_PADDING = -1  # the `ignore_index` of nanoGPT and makemore
 READ_OUTPUTS = (ClassAccuracy, Drift, GaussNewton, Uncertainty)  # metrics for which a loss is not enough
 
 
@@ -41,89 +51,220 @@ def may_have_own_loss(run: Run, module: nn.Module) -> bool:
     return isinstance(run.loss, OfTask) and label_parameter(module) is not None
 
 
-def takes_own_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
-    """Return True if the module's loss replaces the task's. The first call with a `real` module decides."""
-    if real and (run.checks.loss is None or run.checks.loss.failure):  # a dry run may have failed for want of the GPU
-        # Under a named loss too, a decoder must get its labels.
-        parameter, positions = label_parameter(module), data.targets == "positions"
-        named = positions and not isinstance(run.loss, OfModel) and parameter == LABELS
-        can_compare = positions or parameter == LABELS
-        compares = named or (can_compare and may_have_own_loss(run, module))
-        run.checks.loss = _compare(run, data, module, real) if compares else LossComparison()
-    return bool(run.checks.loss and run.checks.loss.takes_own)
+def compare_losses(
+    run: Run, data: DataSet, module: nn.Module, real: RealModule, criterion: str | Criterion, call: Call
+) -> LossComparison:
+    """Take the module's loss, unless it is unfit, or the user has named one, or the task's is the same and faster.
 
-
-def _compare(run: Run, data: DataSet, module: nn.Module, real: RealModule) -> LossComparison:
-    """Take the module's loss where the task's is surely wrong. Any other difference is left to the user.
-
-    Hugging Face's own loss is not always meant: without a `problem_type` it takes soft labels and the numbers of a
-    regression for multi-label classification.
+    `criterion` and `call` are those of the run without the module's loss.
     """
     import torch
 
-    call, takes_targets = data.call(module), label_parameter(module) == TARGETS
-    # Such a module keeps the task's loss wherever it can, also if its logits are one of several results.
-    if takes_targets and (form := inspect_outputs(data, module, real, may_be_ids=not run.augment)):
-        call = replace(call, tokens=call.tokens or form.tokens, item=form.item)
-    network = proposed(module, data.criterion, None, call, data.targets)
-    network, leaf = replace(network, real=real, by_token=data.by_token), module.get_parameter(network.layout.names[0])
-    like = leaf.new_empty(0, dtype=torch.float64 if leaf.dtype == torch.float64 else torch.float32)
-    x, y = trial_passes.trial_examples(data, network, like)
+    parameter, unnamed = label_parameter(module), isinstance(run.loss, OfTask)
+    may_decode = parameter == LABELS and data.targets == "positions"
+    if not (may_have_own_loss(run, module) or may_decode or isinstance(run.loss, OfModel)):
+        return LossComparison()
+    network = replace(proposed(module, criterion, None, call, data.targets), real=real, by_token=data.by_token)
+    leaf = module.get_parameter(network.layout.names[0])
+    batches = _batches(data, network, leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32)))
+    x, y = max(batches, key=lambda batch: float((batch[1] == IGNORED).float().mean()))
+
+    outputs = None if isinstance(run.loss, OfModel) else _fitting_outputs(network, x, y)
+    if outputs is not None and outputs.shape[-1] < data.outputs:
+        return LossComparison()  # refused later; on a GPU, a label without an output would end the process
+    try:
+        usual = trial_passes.model_loss_of(run, data, module)
+        own = _working_form(data, network, usual, x, y)
+        loss, logits = trial_passes.returned(network, own, x, y)
+    except KnobError as error:
+        cause = str(error.__cause__ or "").partition("\n")[0]  # empty if the module runs, and returns no loss
+        if outputs is None:
+            return LossComparison(failure=cause if unnamed else "")
+        return _left_out(run, module, cause and f"fails on the labels ({cause}); to accept that, name a loss")
+
+    form = run.checks.outputs or ModelOutputs()
+    lacks_logits = parameter == LABELS and (form.single or form.item is not None) and own == usual and not form.tokens
+    if outputs is None or lacks_logits:
+        return LossComparison(takes_own=unnamed, only_own=unnamed, own=own)
+    has_logits = logits is not None and logits.shape == outputs.shape
+    tolerance = trial_passes.tolerance(module)
+    other_logits = logits is not None and has_logits and not (logits - outputs).norm() <= tolerance * outputs.norm()
+    if may_decode and other_logits:
+        return LossComparison(takes_own=unnamed and not data.shifted, own=own, decodes=True)
+
+    if not unnamed or (own.loss_anywhere and not _reads_labels(network, own, x, y)):
+        return LossComparison()
+    problem_types = _problem_types(module) if y.is_floating_point() else []
+    # Without a `problem_type`, Hugging Face takes soft labels and a regression's numbers for multi-label classes.
+    undeclared = problem_types and not any(problem_types) and data.criterion != BINARY
+    if undeclared and math.isclose(binary_cross_entropy(outputs, y).mean(), loss, rel_tol=tolerance):
+        return LossComparison()
+    if trial_passes.expects_other_shift(data, network, own, x, y):
+        only_shifts = _agrees(network, own, x, y, tolerance=math.inf)
+        return _left_out(run, module, "" if only_shifts else f"expects another shift; {_shift_remedy(own)}")
+    if all(_agrees(network, own, *batch, tolerance) for batch in batches):
+        return LossComparison()
+
+    logits_apart = not has_logits or (other_logits and data.targets != "positions")
+    own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)
+    return LossComparison(takes_own=True, own=own, declares=any(problem_types))
+
+
+def _left_out(run: Run, module: nn.Module, why: str) -> LossComparison:
+    """Keep the run's loss. Warn of the reason, if there is one and the user has named no loss."""
+    if not why or not isinstance(run.loss, OfTask):
+        return LossComparison()
+    return LossComparison(f"dsgd trains on the task's loss, since the loss of {type(module).__name__} {why}")
+
+
+def _batches(data: DataSet, network: Network, like: Tensor) -> list[Examples]:
+    """Return small mini-batches in which class weights, an `ignore_index` and the weights of padded texts show."""
+    batches = [trial_passes.trial_examples(data, network, like)]
+    if data.targets == "classes":
+        firsts = np.unique(data.train.y, return_index=True)[1][:MOST_CLASSES].tolist()
+        batches += [trial_passes.examples_at(data.train, firsts[i : i + 4], like) for i in range(0, len(firsts) - 1, 3)]
+    if data.targets == "positions" and data.train.labels_in_memory and data.test.labels_in_memory:
+        for split in (data.train, data.test):
+            counts, firsts = np.unique((split.y != IGNORED).sum(axis=1), return_index=True)
+            firsts = firsts[counts > 0].tolist()
+            if len(firsts) > 1:
+                batches.append(trial_passes.examples_at(split, [firsts[0], firsts[-1]], like))
+    return batches
+
+
+def _fitting_outputs(network: Network, x: Tensor, y: Tensor) -> Tensor | None:
+    """Return the module's outputs without labels; None if it has none of which the task's loss can be taken."""
     try:
         outputs = trial_passes.evaluated(network, x)
     except KnobError:
-        outputs = None
-    per_class = data.targets in ("classes", "positions")
-    if outputs is not None and (outputs.shape[:-1] if per_class else outputs.shape) != y.shape:
-        outputs = None
-    if outputs is not None and outputs.shape[-1] < data.outputs:
-        return LossComparison()  # refused later; on a GPU, a label without an output would end the process
-    if outputs is not None and takes_targets and (y[:, :-1] == IGNORED).any():
-        return LossComparison()  # so would -100, if the module ignores another number
+        return None
+    per_class = network.targets in ("classes", "positions")
+    return outputs if (outputs.shape[:-1] if per_class else outputs.shape) == y.shape else None
 
-    try:
-        own = trial_passes.model_loss_of(data, module)
-        # A module that broadcasts outputs against labels of another shape has no loss for these data.
-        with filtered_warnings("error", "Using a target size"):
-            theirs, logits = trial_passes.returned(network, own, x, y)
-    except KnobError as error:  # it takes `labels` for another purpose, or not labels of this kind
-        return LossComparison(failure=str(error.__cause__ or "").partition("\n")[0] if outputs is None else "")
-    unnamed, name = isinstance(run.loss, OfTask), type(module).__name__
-    if outputs is None:
-        return LossComparison(takes_own=unnamed, only_own=unnamed)
 
-    # Untrained models have nearly the same loss on any labels, so the logits are compared too.
-    tolerance, positions = trial_passes.tolerance(module), data.targets == "positions"
-    logits = outputs if logits is None or logits.shape != outputs.shape else logits.float()
-    decodes = positions and not takes_targets and bool((logits - outputs).norm() > tolerance * outputs.norm())
-    if decodes and (data.shifted or not unnamed):
-        return LossComparison(
-            f"{name}'s logits depend on its labels, which it does not get in this run, so a decoder reads the wrong "
-            "text; add decoder_input_ids to the examples, or say loss='of_model' with labels='tokens' in the reader"
-        )
-    remedy = "say loss='of_model' for the model's, or name a torch loss to keep the task's"
-    if unnamed and not decodes and trial_passes.expects_other_shift(data, network, own, x, y):
-        remedy = _shift_remedy(own)
-        module_shifts = not own.shifted
-        own = replace(own, causal=module_shifts, shifted=module_shifts)
-        theirs, _ = trial_passes.returned(network, own, x, y)
-    scored = own.predicted(y) if own.shifted else y
-    each = network.criterion_of(outputs, scored)
-    per_token = float((each * token_weights(network.tokens_in(scored)) if positions else each).mean())
-    ours = per_token if data.by_token else float(each.mean())
-    same, same_per_token = np.isclose([ours, per_token], float(theirs), rtol=tolerance, atol=1e-6, equal_nan=True)
-    if not decodes and (same or not unnamed):
-        return LossComparison()
+def _working_form(data: DataSet, network: Network, usual: ModelLoss, x: Tensor, y: Tensor) -> ModelLoss:
+    """Return the first form of the labels for which the module returns a loss. Else raise the usual form's error."""
+    import torch
 
-    configs = (getattr(layer, "config", None) for layer in module.modules())
-    declares = y.is_floating_point() and any(getattr(config, "problem_type", None) for config in configs)
-    found = f"on {len(x)} examples {name}'s own loss is {float(theirs):.6g}, the task's {data.criterion} {ours:.6g}"
-    found += ", and its logits depend on the labels" * decodes
-    if decodes or (declares and not parts_reading_outputs(run)):
-        return LossComparison(f"{found}; dsgd trains on the model's loss, as with loss='of_model'", takes_own=True)
-    if same_per_token:
-        remedy = "it weighs texts equally; say labels='tokens' in the reader to weigh tokens, as the model does"
-    return LossComparison(f"{found}; dsgd trains on the task's loss: {remedy}")
+    if x.is_cuda and usual.parameter == TARGETS and (y[..., :-1] if usual.drops_last else y).eq(IGNORED).any():
+        # A padding that the module does not ignore would end the CUDA context.
+        def unpadded(module: nn.Module, x: Tensor) -> object:
+            return usual.returned(network.call, module, x, y.cpu().clamp(min=0))
+
+        with drawing(0, x.device), torch.no_grad():
+            module, x = on_cpu_if_possible(unpadded, network.module, x)
+        if not x.is_cuda:
+            network, y = replace(network, module=module, real=RealModule(module)), y.cpu()
+
+    errors, broadcasting = [], []
+    for own in _forms(data, usual, x.is_cuda):
+        try:
+            with filtered_warnings("error", "Using a target size"):
+                trial_passes.returned(network, own, x, y)
+        except KnobError as error:
+            errors.append(error)
+            continue
+        if not _broadcasts(data, network, own, x, y):
+            return own
+        broadcasting.append(own)
+    if broadcasting:  # or the outputs hardly depend on the inputs
+        return broadcasting[0]
+    raise errors[0 if usual.loss_anywhere else 1]  # that of the usual labels, with the loss anywhere
+
+
+def _forms(data: DataSet, usual: ModelLoss, on_gpu: bool) -> Iterator[ModelLoss]:
+    """Yield the forms in which the user's own loop may hand over the labels that the readers have made uniform."""
+    paddings = [usual.padding]
+    if data.targets == "positions" and not on_gpu:
+        paddings += [IGNORED, OTHER_PADDING]
+    shapes: list[tuple[int, ...] | None] = [None]
+    if data.targets != "positions" and math.prod(usual.labels) == 1:
+        shapes.append(() if usual.labels else (1,))
+    floats = [False, data.targets == "classes" and data.is_binary]
+    choices = product(paddings, floats, shapes, [usual.loss_anywhere, True])
+    for padding, as_floats, shape, anywhere in dict.fromkeys(choices):
+        yield replace(usual, padding=padding, as_floats=as_floats, number_shape=shape, loss_anywhere=anywhere)
+
+
+def _broadcasts(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
+    """Return True if the loss does not depend on which example has which label, as for outputs (B,) - labels (B, 1)."""
+    if y.numel() != len(y) or not (data.targets == "numbers" or data.is_binary):
+        return False
+    labels = y.new_zeros(y.shape)
+    labels[0] = 1
+    losses = [trial_passes.loss_nearby(network, own, x, some) for some in (labels, labels.flip(0))]
+    return math.isclose(*losses, rel_tol=trial_passes.ORDER_OF_SUMS)
+
+
+def _reads_labels(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
+    """Return False for a scalar that is the same for other labels, such as the penalty of (logits, penalty)."""
+    other = (y == 0).to(y.dtype).where(y != IGNORED, y)
+    losses = [trial_passes.loss_nearby(network, own, x, some) for some in (y, other)]
+    return not math.isclose(*losses, rel_tol=trial_passes.ORDER_OF_SUMS)
+
+
+def _problem_types(module: nn.Module) -> list[str | None]:
+    configs = [getattr(layer, "config", None) for layer in module.modules()]
+    return [config.problem_type for config in configs if config is not None and hasattr(config, "problem_type")]
+
+
+def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: float) -> bool:
+    """Return True if the module's loss in training mode is the task's, and has no further term.
+
+    No tolerance would notice a term that is tiny or zero so far. But every term is a fork in autograd's graph.
+    """
+    import torch
+
+    # No backward pass follows, so the graphs keep no activations.
+    with torch.enable_grad(), torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda _: x.new_empty(0)):
+        try:
+            with trial_passes.nearby(network, x) as module:
+                counters = _counters(module)
+                loss, _ = own.returned(network.call, module, x, y)
+                may_warm_up = _counters(module) != counters
+                forks = _forks(loss, may_warm_up)
+            with trial_passes.nearby(network, x) as module:
+                outputs = own.without_labels(network.call, module, x)
+                has_further_term = _forks(outputs, may_warm_up) != forks
+                scored = own.predicted(y) if own.shifted else y
+                each = network.criterion_of(network.call.layout(outputs.detach(), len(x)).to(x.dtype), scored)
+        except KnobError:
+            return False
+    if network.by_token:
+        each = each * token_weights(network.tokens_in(scored))
+    same = math.isclose(each.mean(), loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
+    return same and not has_further_term
+
+
+def _counters(module: nn.Module) -> list[float]:
+    """List the single numbers in the module's attributes and buffers."""
+    attributes = [value for layer in module.modules() for value in vars(layer).values()]
+    buffers = [buffer.item() for buffer in module.buffers() if buffer.numel() == 1]
+    return [value for value in (*attributes, *buffers) if isinstance(value, int | float)]
+
+
+def _forks(result: Tensor, with_zeros: bool) -> int:
+    """Count how often two tensors that depend on the parameters were combined to compute the result.
+
+    A term with the coefficient 0 counts only `with_zeros`.
+    """
+    import torch
+
+    def is_zero(node: Any) -> bool:
+        # Reading a layer's factor would repeat its activation checkpoint.
+        scales_scalar = node.name() == "MulBackward0" and not node._input_metadata[0].shape
+        factor = node._saved_other if scales_scalar else None
+        return bool((factor.tolist() if isinstance(factor, torch.Tensor) else factor) == 0)
+
+    forks, seen = 0, {result.grad_fn}
+    waiting = [result.grad_fn] if result.grad_fn else []
+    while waiting:
+        inputs = [node for node, _ in waiting.pop().next_functions if node is not None]
+        inputs = [node for node in inputs if with_zeros or not is_zero(node)]
+        forks += max(0, len(inputs) - 1)
+        waiting += {*inputs} - seen
+        seen.update(inputs)
+    return forks
 
 
 def _shift_remedy(own: ModelLoss) -> str:
@@ -134,4 +275,4 @@ def _shift_remedy(own: ModelLoss) -> str:
         change = f"rename the model's parameter `{TARGETS}` to `{LABELS}`"
     else:
         change = "give the reader the input tokens with labels='next_token'"
-    return f"to include an auxiliary loss, {change}, and say loss='of_model'"
+    return f"to include its further terms, {change}"

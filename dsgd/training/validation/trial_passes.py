@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -20,7 +22,7 @@ from dsgd.training.settings.task_defaults import text_file_of
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-    from dsgd.data import DataSet
+    from dsgd.data import DataSet, Examples
     from dsgd.ensemble.kernels import Network
     from dsgd.training.run import Run
 
@@ -28,14 +30,19 @@ LOOKED_AT = 256  # training examples, among which the longest and the shortest a
 SAME, SAME_IN_16_BITS = 1e-4, 1e-2  # relative gaps that rounding explains
 ORDER_OF_SUMS = 1e-6  # the relative gap between two passes on a GPU, which adds in no fixed order
 OTHER_TOKENS = 4  # that are tried as a label
+NOISE = 0.1  # the standard deviation by which `nearby` moves a weight
+MOST_PERTURBED = 2**16  # numbers of a parameter; biases and heads suffice, and a large model is not copied
 
 
-def model_loss_of(data: DataSet, module: nn.Module) -> ModelLoss:
+def model_loss_of(run: Run, data: DataSet, module: nn.Module) -> ModelLoss:
     """Return the way to hand these labels to a module. Labels that are the input tokens are for the module to shift."""
+    if run.checks.loss and run.checks.loss.own:
+        return run.checks.loss.own
     shapes = data.train.shape, data.test.shape
     if shapes[0] != shapes[1] and math.prod(shapes[0]) == math.prod(shapes[1]):
         raise bad_value("loss", "of_model", f"another, or one shape for the inputs of train and test: {shapes}")
     own = ModelLoss(shapes, data.train.y.shape[1:], data.targets, parameter=label_parameter(module) or LABELS)
+    own = replace(own, padding=data.padding_label, loss_anywhere=own.parameter == TARGETS)
     if not data.shifted:
         return replace(own, causal=_follow_inputs(data, 0))
     if own.parameter == LABELS:
@@ -64,7 +71,7 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     if logits is not None and data.targets == "numbers" and logits.shape == y.shape and data.is_binary:
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
-        predicts = math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
+        predicts = own.predicts or math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
     if logits is not None and predicts and data.targets == "positions":
         own = _with_shift(own, loss, logits, y)
     elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
@@ -72,7 +79,7 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     del logits
     by_token = _weighs_tokens(network, own, loss, x, y)
     if by_token is None and run.micro_batch_size:
-        wanted = "0: the model's own loss of a mini-batch is not the mean of those of its parts"
+        wanted = "0, or a named loss=: the model's own loss of a mini-batch is not the mean of those of its parts"
         raise bad_value("micro_batch_size", run.micro_batch_size, wanted)
     known = replace(own, predicts=predicts, together=batch_size if by_token is None else 0)
     return replace(network, model_loss=known, by_token=network.by_token if by_token is None else by_token)
@@ -86,7 +93,7 @@ def trial_examples(data: DataSet, network: Network, like: Tensor) -> tuple[Tenso
     y = torch.from_numpy(data.train.y[rows])
     counts = network.tokens_in(y) if data.targets == "positions" else torch.ones(len(y))
     order = [int(rows[i]) for i in counts.argsort(stable=True).tolist() if counts[i]] or [0]
-    return _examples(data, [order[0], order[len(order) // 2], order[-1]], like)
+    return examples_at(data.train, [order[0], order[len(order) // 2], order[-1]], like)
 
 
 def _follow_inputs(data: DataSet, ahead: int) -> bool:
@@ -124,11 +131,11 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
     if not are_next_tokens or y.shape[1] < 2:
         return False
     as_given = replace(own, causal=False, shifted=False)
-    loss = returned(network, as_given, x, y)[0]
-    rounding = ORDER_OF_SUMS * abs(float(loss))
+    loss = loss_nearby(network, as_given, x, y)
+    rounding = ORDER_OF_SUMS * abs(loss)
 
     def changes_loss(labels: Tensor, least: float) -> bool:
-        return abs(float(returned(network, as_given, x, labels)[0] - loss)) > least
+        return abs(loss_nearby(network, as_given, x, labels) - loss) > least
 
     if changes_loss(y, rounding):  # a loss that does not repeat tells nothing
         return False
@@ -144,7 +151,7 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
 
     if own.shifted:
         return reads_label(0)
-    # The loss of a head that starts at zero depends on no label, and that of a small head hardly does.
+    # The loss of a small head hardly depends on any label.
     return not reads_label(0) and reads_label(1, 4 * rounding)
 
 
@@ -247,7 +254,7 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
         if data.targets == "positions" and part.y.shape == mask.shape and (part.y[behind] != IGNORED).any():
             return network  # labels count in the padding
     trimming = replace(network, call=replace(network.call, trims=True))
-    x, y = _examples(data, lengths[0].argsort(kind="stable")[:2].tolist(), like)
+    x, y = examples_at(data.train, lengths[0].argsort(kind="stable")[:2].tolist(), like)
     try:
         found, wanted = (evaluated(one, one.inputs(x, y)) for one in (trimming, network))
     except KnobError:
@@ -270,11 +277,12 @@ def _argument(data: DataSet, x: np.ndarray, name: str) -> np.ndarray:
     return x[:, sum(sizes[:place]) : sum(sizes[: place + 1])].reshape(len(x), *data.arguments[place].shape)
 
 
-def _examples(data: DataSet, chosen: list[int], like: Tensor) -> tuple[Tensor, Tensor]:
+def examples_at(split: Examples, chosen: list[int], like: Tensor) -> tuple[Tensor, Tensor]:
+    """Return some inputs and labels, on the device of `like`. The inputs get its type."""
     import torch
 
-    x, y = data.train.x[np.array(chosen)], data.train.y[np.array(chosen)]
-    return torch.from_numpy(x).to(like), torch.from_numpy(y).to(like.device)
+    x, y = torch.from_numpy(split.x[np.array(chosen)]), torch.from_numpy(split.y[np.array(chosen)])
+    return x.to(like), y.to(like if y.is_floating_point() else like.device)
 
 
 def tolerance(module: nn.Module) -> float:
@@ -291,6 +299,32 @@ def evaluated(network: Network, x: Tensor) -> Tensor:
 def returned(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor | None]:
     """Return the module's own loss and its logits in evaluation mode, with the initial weights."""
     assert network.real is not None
-    y = y.to(x.dtype) if y.is_floating_point() else y
     with drawing(0, x.device), naming_failures(network.module, x):
         return network.real.evaluate(lambda module, x: own.returned(network.call, module, x, y), x)
+
+
+def loss_nearby(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> float:
+    """Return the module's own loss in evaluation mode, with the weights of `nearby`."""
+    import torch
+
+    with nearby(network, x) as module, torch.no_grad():
+        return float(own.returned(network.call, module.eval(), x, y)[0])
+
+
+@contextmanager
+def nearby(network: Network, x: Tensor) -> Iterator[nn.Module]:
+    """Lend the module in training mode, always with the same random numbers and the same noise on its weights.
+
+    The initial weights would hide too much: a head that starts at zero has the same loss for all labels.
+    """
+    import torch
+
+    assert network.real is not None
+    real, generator = network.real, torch.Generator().manual_seed(0)
+    with real.lent(), drawing(0, x.device), naming_failures(real.module, x):
+        real.enter(real.start, {})
+        for leaf in real.leaves.values():
+            if leaf.numel() <= MOST_PERTURBED or not leaf.any():
+                leaf.data = leaf.data + NOISE * torch.randn(leaf.shape, generator=generator, device="cpu").to(leaf.data)
+        with real.watched():
+            yield real.module

@@ -125,6 +125,7 @@ def test_the_tasks_loss_stands_for_an_equal_one(model, rows):
     assert not replaces_loss(run_of(model, rows))
 
 
+@pytest.mark.slow
 def test_mixup_needs_an_equal_or_a_named_loss():
     wanted = dsgd.train(run_of(WithLabels(plain), augment=["mixup"])).params
     with pytest.raises(KnobError, match=r"^loss: .*without mixup, or a named loss="):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any
 
@@ -148,9 +149,7 @@ def _working_form(data: DataSet, network: Network, usual: ModelLoss, x: Tensor, 
 
     if x.is_cuda and usual.parameter == TARGETS and (y[..., :-1] if usual.drops_last else y).eq(IGNORED).any():
         # A padding that the module does not ignore would end the CUDA context.
-        def unpadded(module: nn.Module, x: Tensor) -> object:
-            return usual.returned(network.call, module, x, y.cpu().clamp(min=0))
-
+        unpadded = partial(usual.returned, network.call, y=y.cpu().clamp(min=0))
         with drawing(0, x.device), torch.no_grad():
             module, x = on_cpu_if_possible(unpadded, network.module, x)
         if not x.is_cuda:

@@ -53,11 +53,6 @@ def test_a_stream_without_end_is_refused_before_memory_ends(monkeypatch):
         from_torch(Stream(), PLAIN)
 
 
-def test_labels_that_are_the_inputs_cause_a_warning():
-    with pytest.warns(UserWarning, match="does not shift"):
-        from_torch(*[TensorDataset(TOKENS, TOKENS)] * 2)
-
-
 class TwoInputs(nn.Module):
     def __init__(self):
         super().__init__()

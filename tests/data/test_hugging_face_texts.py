@@ -2,10 +2,13 @@
 
 import pytest
 import torch
+from torch.nn import Sequential
+from torch.nn.functional import cross_entropy
 from torch.utils.data import DataLoader
 
 import dsgd
 from dsgd.data import ByColumn, from_hugging_face, from_torch
+from dsgd.errors import KnobError
 
 datasets, transformers, tokenizers = map(pytest.importorskip, ("datasets", "transformers", "tokenizers"))
 
@@ -85,11 +88,19 @@ def test_the_test_loss_is_the_models_own_on_the_collators_batch(name):
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(result.model()(**batch).loss.item(), rel=1e-5)
 
 
-def test_copied_labels_are_shifted_for_a_causal_model_and_not_for_a_masked_one():
+@pytest.mark.parametrize("wrap", [lambda build: build(), lambda build: build, lambda build: Sequential(build())])
+def test_copied_labels_teach_a_causal_model_the_next_token(wrap):
+    ids = torch.arange(2, 8).view(2, 3)
+    model = wrap(lambda: gpt("LMHeadModel"))
+    result = dsgd.train(task=((ids, ids), (ids, ids)), model=model, n=2, batch_size=1, steps=1)
+    loss = cross_entropy(result.model()(ids).logits[:, :-1].mT, ids[:, 1:]).item()
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(loss, rel=1e-5)
+
+
+def test_copied_labels_are_refused_for_a_masked_model():
     copies = [{"input_ids": ids, "labels": ids} for ids in torch.arange(6).view(2, 3)]
-    data = from_torch(copies, copies)
-    models = torch.nn.Sequential(gpt("LMHeadModel")), bert("MaskedLM")
-    assert [dsgd.Run(task=data, model=model).task.data.load().shifted for model in models] == [True, False]
+    with pytest.raises(KnobError, match=r"^task: .*BertForMaskedLM.*positions"):
+        dsgd.train(task=(copies, copies), model=bert("MaskedLM"), n=2, batch_size=1, steps=1)
 
 
 def test_formats_transforms_and_streams_give_the_same_data():

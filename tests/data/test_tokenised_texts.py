@@ -1,6 +1,5 @@
 """Tokenised texts as people have them, without Hugging Face's packages: lengths, masks, labels and columns."""
 
-from dataclasses import replace
 from types import SimpleNamespace
 
 import numpy as np
@@ -12,9 +11,8 @@ from torch.nn.utils.rnn import pad_sequence
 from torch.utils.data import DataLoader, TensorDataset
 
 import dsgd
-from dsgd.data import from_hugging_face, from_torch, per_replica, with_validation
+from dsgd.data import from_hugging_face, from_torch, per_replica
 from dsgd.errors import UserError
-from dsgd.metrics import Perplexity
 
 TEXTS = [[3, 4, 5], [6, 2], [5, 4, 3, 2], [2, 6, 6]]
 LONGER = [[4, 4, 2, 3, 5], [3, 2]]
@@ -133,31 +131,6 @@ def test_single_ids_soft_labels_and_a_number_of_minus_100_are_read_as_in_any_map
         assert [*named(from_torch(numbers, numbers, labels="numbers").load())] == ["input_ids"]
 
 
-def test_a_model_of_ones_own_is_told_that_its_labels_are_shifted():
-    copies = [{"input_ids": ids, "labels": ids} for ids in TEXTS]
-    with pytest.warns(UserWarning, match="labels='positions' to learn the same token"):
-        dsgd.train(task=from_torch(copies, copies), model=nn.Embedding(7, 7), n=2, batch_size=1, steps=1)
-
-
-class Autoencoder(nn.Embedding):
-    def forward(self, input_ids):
-        return super().forward(input_ids)
-
-
-def test_copied_labels_of_one_length_are_shifted_only_for_a_causal_model():
-    copies, model = [{"input_ids": ids, "labels": ids} for ids in IDS], Autoencoder(7, 7)
-    data = from_torch(copies, copies)
-    with pytest.warns(UserWarning, match="does not shift them, so Autoencoder.*labels='next_token'"):
-        result = dsgd.train(task=data, model=model, n=2, batch_size=1, steps=1)
-    loss = cross_entropy(result.model()(IDS).mT, IDS).item()
-    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(loss, rel=1e-5)
-
-    causal = dsgd.Run(task=with_validation(data, data), model="gpt", metrics=[Perplexity(others=(data,))])
-    assert causal.task.data.load().validation.y.tolist() == causal.metrics[0].others[0].load().test.y.tolist() == NEXT
-    assert causal.task.data.source == from_torch(copies, copies, labels="next_token")
-    assert replace(causal, model=model).task.data.source == data
-
-
 def test_a_named_number_beside_texts_is_an_input():
     aged = rows(TEXTS, label=parity, age=len)
     assert named(from_torch(aged, aged, inputs=["input_ids", "age"]).load())["age"] == [3, 2, 4, 3]
@@ -205,7 +178,7 @@ def test_padding_prompts_and_empty_texts_do_not_count():
 def test_labels_on_padding_count_with_a_warning_and_are_not_cut():
     copied = [{"input_ids": ids, "attention_mask": ids != 1, "labels": ids} for ids in IDS]
     with pytest.warns(UserWarning, match="labels where attention_mask is 0"):
-        data = from_torch(copied, copied).read_for(causal=True).load()
+        data = from_torch(copied, copied).load()
     assert (data.train.y.tolist(), data.trims) == (NEXT, False)
 
 
@@ -214,8 +187,7 @@ def test_other_labels_of_tokens_are_not_shifted():
     data = from_torch(masked, masked).load()
     assert (data.train.y.tolist(), data.by_token, data.shifted) == ([[3, -100, -100], [-100, 3, -100]], True, False)
     copies = rows(TEXTS, labels=list)
-    with pytest.warns(UserWarning, match="does not shift"):
-        assert not from_torch(copies, copies, labels="tokens").load().shifted
+    assert not from_torch(copies, copies, labels="tokens").load().shifted
     translated = rows(TEXTS, labels=lambda ids: ids[:0:-1])
     data = from_torch(translated, translated).load()
     assert (named(data)["labels"], data.trims) == (data.train.y.tolist(), False)
@@ -258,9 +230,3 @@ REFUSED = {
 def test_what_cannot_be_read_is_refused_with_a_remedy(message):
     with pytest.raises(UserError, match=message):
         REFUSED[message]()
-
-
-def test_unshifted_labels_are_refused_where_they_stay_unread():
-    copies = [{"input_ids": ids, "labels": ids} for ids in IDS]
-    with pytest.warns(UserWarning, match="does not shift"), pytest.raises(UserError, match=r"^lazy: "):
-        from_torch(copies, copies, lazy=True)

@@ -135,7 +135,6 @@ def test_the_parts_of_m_sam_weigh_by_their_tokens():
 @pytest.mark.parametrize(
     "settings", [{}, {"loss": "of_model"}, {"loss": "of_model", "task": TOKENS}], ids=["task", "model", "unshifted"]
 )
-@pytest.mark.filterwarnings("ignore:train. got labels that are the input tokens")
 def test_measurements_in_parts_are_means_over_all_tokens(monkeypatch, settings):
     monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 30)  # five texts
     settings = settings | ({"task": texts(TOKENS, "positions")} if "task" in settings else {})
@@ -192,8 +191,7 @@ def test_a_model_with_a_prompt_counts_the_first_token_or_dsgd_warns(monkeypatch)
     monkeypatch.setattr("dsgd.metrics.accuracy.EXAMPLES_AT_ONCE", 30)  # five texts
     with pytest.warns(UserWarning, match="first token too"):
         started(model=Prompted(), loss="of_model")
-    with pytest.warns(UserWarning, match="by loss='of_model'"):
-        data = texts(labels="tokens")
+    data = texts(labels="tokens")
     simulation, world = started(task=data, model=Prompted(), loss="of_model", micro_batch_size=2)
     found = dsgd.metrics.Accuracy()(whole_snapshot(simulation, world))["test_loss_mean_model"]
     assert found == pytest.approx(Prompted().double()(X, TOKENS)["loss"].item(), rel=1e-10)

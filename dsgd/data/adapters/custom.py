@@ -17,7 +17,6 @@ from dsgd.data.conversion.items import returned_by
 from dsgd.data.conversion.labels import Kind
 from dsgd.data.conversion.padding import TextSettings
 from dsgd.data.conversion.spellings import LetterCase
-from dsgd.data.conversion.token_labels import copies_tokens
 from dsgd.data.conversion.whole_arrays import Pairs
 from dsgd.data.examples import DataSet
 from dsgd.data.lazy.choice import DRAWN_ANEW, doubts_of_reading_once
@@ -36,8 +35,8 @@ class Own:
     of: str
     sha256: str
     data: DataSet = field(repr=False, compare=False)
-    # `data` with its labels as they came, and shifted, if the run's model chooses between the two
-    _readings: tuple[DataSet, ...] = field(default=(), kw_only=True, repr=False, compare=False)
+    # Always empty. Stored runs have it in the digest of any code that reads a data set.
+    _readings: tuple[()] = field(default=(), kw_only=True, repr=False, compare=False)
     _columns: str = field(default="", init=False, repr=False)  # so that no cache takes these examples with others
     _clients: tuple[tuple[str, ...], ...] = field(default=(), init=False, repr=False, metadata={"dsgd_digest": False})
 
@@ -51,28 +50,13 @@ class Own:
         """Return the data set."""
         return self.data
 
-    @property
-    def has_two_readings(self) -> bool:
-        """True if the labels are the input tokens, and the run's model decides if they are shifted."""
-        return any(self.data is reading for reading in self._readings)
-
-    def read_for(self, causal: bool) -> Own:
-        """Return the one of the two readings for a causal language model, or that for any other model."""
-        data = self._readings[causal]
-        return self if data is self.data else replace(self, sha256=data.sha256, data=data)
-
     def with_doubts(self, *doubts: str) -> Own:
         """Return the data set with further reasons to refuse a training."""
-        return self._described(lambda data: data.with_doubts(*doubts))
+        return replace(self, data=self.data.with_doubts(*doubts))
 
     def with_notes(self, *notes: str) -> Own:
         """Return the data set with further notes on what its reader did."""
-        return self._described(lambda data: data.with_notes(*notes))
-
-    def _described(self, describe: Callable[[DataSet], DataSet]) -> Own:
-        data = describe(self.data)
-        readings = tuple(data if one is self.data else describe(one) for one in self._readings)
-        return replace(self, data=data, _readings=readings)
+        return replace(self, data=self.data.with_notes(*notes))
 
 
 def from_torch(
@@ -318,10 +302,10 @@ def _of_sources(
     def read(lazily: bool) -> Own:
         if lazily:
             wishes = Wishes(workers, classes, texts.labels, tokens, limit)
-            readings = [mark(_lazily(trains, tests, wishes, texts.inputs, texts.pad_id))]
+            data = mark(_lazily(trains, tests, wishes, texts.inputs, texts.pad_id))
         else:
-            readings = [*map(mark, of_torch(trains, tests, classes, texts, tokens, limit, one_draw=lazy is not None))]
-        return Own(of, readings[0].sha256, readings[0], _readings=tuple(readings) if len(readings) > 1 else ())
+            data = mark(of_torch(trains, tests, classes, texts, tokens, limit, one_draw=lazy is not None))
+        return Own(of, data.sha256, data)
 
     return read_as_needed(read, partial(doubts_of_reading_once, trains, tests), lazy, workers)
 
@@ -343,7 +327,4 @@ def _lazily(
         raise bad_value("inputs", inputs, "none with lazy=True: let the data set return only what the model takes")
     if pad_id is not None:
         raise bad_value("pad_id", pad_id, "none with lazy=True: texts are padded in memory")
-    data = lazy_data_set(trains, tests, wishes)
-    if wishes.labels == "auto" and copies_tokens(data):
-        raise bad_value("lazy", True, "False for labels that are the input tokens: they are shifted in memory")
-    return data
+    return lazy_data_set(trains, tests, wishes)

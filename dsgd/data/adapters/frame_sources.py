@@ -23,6 +23,7 @@ from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
 from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
 from dsgd.data.conversion.stacking import Read, read_examples
 from dsgd.data.conversion.text_labels import TextLabels, text_labels
+from dsgd.data.conversion.token_labels import with_next_tokens
 from dsgd.data.conversion.token_rows import TokenRows, token_rows
 from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.conversion.values import read_class, read_input
@@ -185,7 +186,7 @@ def _of_arrays(
         notes=[f"tested on the split {test!r}"] * (test != names[1]),
         remedies=Remedies(input_remedy(parts[0]), STANDARDISE, "say classes={classes}, or labels='numbers'"),
     )
-    data = called.describe(data).with_doubts(*doubts_of_ids(parts))
+    data = called.describe(with_next_tokens(data, kind)).with_doubts(*doubts_of_ids(parts))
     return with_compared_names(data, _declared_classes(parts, found, [y]))
 
 

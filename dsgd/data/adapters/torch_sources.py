@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, islice
 from typing import Any
@@ -21,8 +20,8 @@ from dsgd.data.conversion.origins import Origin, with_origins
 from dsgd.data.conversion.padding import TextForm, TextSettings, padded_texts
 from dsgd.data.conversion.single_pass import one_draw_doubts
 from dsgd.data.conversion.stacking import Read, owned, read_examples
-from dsgd.data.conversion.token_labels import NOT_SHIFTED, SHIFTED_UNASKED
-from dsgd.data.conversion.token_rows import has_tokens, pad_id_of_collator, token_rows
+from dsgd.data.conversion.token_labels import with_next_tokens
+from dsgd.data.conversion.token_rows import has_several_inputs, has_tokens, pad_id_of_collator, token_rows
 from dsgd.data.conversion.values import EXACT, check_ids
 from dsgd.data.conversion.whole_arrays import holds_arrays, read_arrays
 from dsgd.data.examples import DataSet
@@ -39,10 +38,9 @@ def of_torch(
     tokens: bool | None,
     limit: int | None,
     one_draw: bool,
-) -> tuple[DataSet, ...]:
+) -> DataSet:
     """Return the data set of sources by their names: "train" and "test", or "trains[0]" and so on for each replica.
 
-    If its labels are the input tokens and stay unshifted, a second data set follows, for a causal language model.
     Random sources cause a doubt, unless the user has asked for `one_draw`.
     """
     check_kind(settings.labels)
@@ -54,7 +52,8 @@ def of_torch(
     streams = {name: items_of(source, name, limit, origins[name]) for name, source in sources.items()}
     head = [*islice(streams[first := next(iter(streams))], 1)]
     streams[first] = chain(head, streams[first])
-    if settings.labels == "next_token" or settings.pad_id is not None or any(map(has_tokens, head)):
+    makes_labels = settings.labels == "next_token" and not any(map(has_several_inputs, head))
+    if makes_labels or settings.pad_id is not None or any(map(has_tokens, head)):
         splits = [
             token_rows(items, _counting(name, sources[name]), pad_id=pad_id_of_collator(sources[name]))
             for name, items in streams.items()
@@ -71,14 +70,9 @@ def of_torch(
     if not one_draw:
         for name, origin in origins.items():
             doubts += one_draw_doubts(name, origin.draws, trains=name in trains)
-    readings = [_joined(each, form, trains, tests, classes, tokens, limit)]
-    if NOT_SHIFTED in form.notes:
-        with suppress(InputError):  # labels that cannot be shifted have one reading
-            each, form = padded_texts(splits, len(trains), replace(settings, labels="next_token"))
-            form = replace(form, notes=(SHIFTED_UNASKED, *form.notes))
-            readings.append(_joined(each, form, trains, tests, classes, tokens, limit))
-    readings = [with_compared_names(data, declared, len(trains)).with_doubts(*doubts) for data in readings]
-    return tuple(with_origins(data, [origins[name] for name in trains]) for data in readings)
+    data = _joined(each, form, trains, tests, classes, tokens, limit)
+    data = with_compared_names(data, declared, len(trains)).with_doubts(*doubts)
+    return with_origins(data, [origins[name] for name in trains])
 
 
 def _read(
@@ -146,10 +140,10 @@ def of_parts(train: Read, test: Read, classes: int | None, form: TextForm, token
         arguments=several,
         notes=form.notes,
         remedies=Remedies(input_remedy(train), STANDARDISE, gaps),
-        form={"pad_id": form.pad_id, "open_padding": form.open_padding, "trims": form.trims},
+        form={"pad_id": form.pad_id, "open_padding": form.open_padding, "trims": form.trims, "shifted": form.shifted},
         name_of=(train.name_of, test.name_of),
     )
-    return form.classes.describe(data).with_doubts(*doubts)
+    return form.classes.describe(with_next_tokens(data, form.labels)).with_doubts(*doubts)
 
 
 def input_remedy(train: Read) -> str:

@@ -13,7 +13,6 @@ import numpy as np
 
 from dsgd.data.conversion.labels import Kind, NameOf, converted, kind_of, padding_label
 from dsgd.data.conversion.scales import large_labels, unscaled_inputs
-from dsgd.data.conversion.token_labels import NOT_SHIFTED
 from dsgd.data.described import Column, Description
 from dsgd.data.encoding import NO_ENCODING, Encoding
 from dsgd.data.examples import DataSet, Examples, Inputs, Labels
@@ -68,13 +67,12 @@ def assembled(
 
     `names` gives the number of each named class. They, `columns`, `notes` and `encoding` make the `Description`.
     `form` has further fields of the data set, those of padded texts. `name_of` names each split's examples in errors.
-    Labels of the kind "next_token" are shifted already.
 
     Raises:
         ValueError: A label does not fit, or the splits do not fit each other.
     """
     kind, like = kind_of(train.y, labels), train.y
-    label_shape, shifted = like.shape[1:] if like.ndim > 2 else (), labels == "next_token"
+    label_shape = like.shape[1:] if like.ndim > 2 else ()
     # All counted pixels of a mini-batch weigh the same, as in torch.
     by_token = labels in ("tokens", "next_token") or (kind == "positions" and bool(label_shape))
     padding = padding_label(train.y, test.y) if kind == "positions" else IGNORED
@@ -104,7 +102,7 @@ def assembled(
     if kind == "positions" and not label_shape and seen.ndim == 2 and seen.shape[1] >= train.y.shape[1]:
         # A lower bound, which has decided the size of stored models.
         ids = seen if train.in_memory else train.x[:LOOKED_AT]
-        least = max(least, _vocabulary(ids, train.y[: len(ids)], test.x, shifted or NOT_SHIFTED in notes))
+        least = max(least, _vocabulary(ids, train.y[: len(ids)], test.x))
     criterion = {"numbers": "mean_squared_error", "binary": BINARY}.get(kind, "cross_entropy")
     called = tuple(name for name, _ in sorted((names or {}).items(), key=lambda pair: pair[1]))
     description = Description(tuple(columns), called, tuple(notes), encoding=encoding, doubts=doubts)
@@ -112,7 +110,7 @@ def assembled(
         train, test, classes or least, sha256, criterion, tokens, arguments, description, label_shape=label_shape
     )
     open_classes = classes is None and kind in ("classes", "positions")
-    data = replace(data, by_token=by_token, shifted=shifted, open_classes=open_classes, **form or {})
+    data = replace(data, by_token=by_token, open_classes=open_classes, **form or {})
     data = replace(data, padding_label=padding)
     return data if sha256 else replace(data, sha256=_digest(data))
 
@@ -140,16 +138,9 @@ def _inputs_of(read: Callable[[], DataSet], split: str) -> Inputs:
         return getattr(read(), split).in_float64().x[:]
 
 
-def _vocabulary(x: Inputs, y: Labels, test_x: Inputs, quiet: bool) -> int:
-    """Return the number of tokens if labels are the next tokens, else 0. Warn if they are the tokens themselves."""
+def _vocabulary(x: Inputs, y: Labels, test_x: Inputs) -> int:
+    """Return the number of tokens if labels are the next tokens, else 0."""
     x, test_x = x[:, : y.shape[1]], test_x[:, : y.shape[1]]
-    if not quiet and ((x == y) | (y == IGNORED)).all():
-        warnings.warn(
-            "train: got labels that are the input tokens, which a model can copy; dsgd does not shift them: for a "
-            "language model say labels='next_token' in from_torch, or give tokens[:-1] as inputs, tokens[1:] as labels"
-            "; or let the model shift them, by loss='of_model'",
-            stacklevel=4,
-        )
     follow = ((x[:, 1:] == y[:, :-1]) | (y[:, :-1] == IGNORED)).all()
     return 1 + int(max(x.max(), test_x.max())) if follow else 0
 

@@ -20,7 +20,6 @@ from dsgd.data.conversion.text_labels import TextLabels, text_labels
 from dsgd.data.conversion.token_labels import (
     ANSWERS,
     DECODER_IDS,
-    NOT_SHIFTED,
     SHIFTED_UNASKED,
     check_labelled,
     kind_of_labels,
@@ -73,7 +72,7 @@ class TextSettings:
 
 @dataclass(frozen=True)
 class TextForm:
-    """What became of the texts, beside their arrays. `DataSet` explains `pad_id`, `open_padding` and `trims`."""
+    """What became of the texts, beside their arrays. `DataSet` explains the fields from `pad_id` on."""
 
     labels: Kind
     classes: TextLabels = field(default_factory=TextLabels)
@@ -81,6 +80,7 @@ class TextForm:
     pad_id: int | None = None
     open_padding: bool = False
     trims: bool = False
+    shifted: bool = False
 
 
 def padded_texts(splits: Sequence[TokenRows], trained: int, settings: TextSettings) -> tuple[list[Read], TextForm]:
@@ -91,14 +91,11 @@ def padded_texts(splits: Sequence[TokenRows], trained: int, settings: TextSettin
     """
     rows = [row for split in splits for row in split.rows]
     kind = kind_of_labels([row for split in splits[:trained] for row in split.rows], settings.labels)
-    # Such examples train an autoencoder as they are. Only a run knows if its model is causal, and then shifts them.
-    if left := kind == "next_token" != settings.labels and _are_ready(splits, "tokens", settings):
-        kind = "tokens"
     for split in splits:
         check_labelled(split, kind)
     if _are_ready(splits, kind, settings):
         items = ([(Several(tuple(row.numbers.items())), row.label, row.values) for row in one.rows] for one in splits)
-        form = TextForm(settings.labels, notes=(NOT_SHIFTED,) * left)
+        form = TextForm(settings.labels)
         return [read_examples(some, one.at) for some, one in zip(items, splits, strict=True)], form
 
     names = _inputs(rows[0], settings)
@@ -136,7 +133,7 @@ def padded_texts(splits: Sequence[TokenRows], trained: int, settings: TextSettin
     notes += [f"padded to {mask.shape[-1]:,} tokens"] * lengthened
     notes += [f"no inputs: {', '.join(aside)}"] * bool(aside)
     guessed = lengthened and pad_id is None and MASK in inputs
-    form = TextForm(kind, classes, tuple(notes), marks, guessed, trims)
+    form = TextForm(kind, classes, tuple(notes), marks, guessed, trims, shifted=kind == "next_token")
     return [_read(split, inputs, y, part) for split, part in zip(splits, parts, strict=True)], form
 
 

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import hashlib
 import math
 import warnings
 from collections.abc import Sequence
+from dataclasses import replace
 
 import numpy as np
 
 from dsgd.data.conversion.labels import Array, Kind
 from dsgd.data.conversion.token_rows import TokenRow, TokenRows
-from dsgd.data.examples import DataSet
+from dsgd.data.examples import DataSet, Examples
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.kernels.criteria import IGNORED
-from dsgd.errors import InputError
+from dsgd.errors import InputError, bad_value
 
 DECODER_IDS = "decoder_input_ids"
 ANSWERS = ("completion_mask", "assistant_masks")  # of TRL and of chat templates: 1 for the tokens to learn
 LOOKED_AT = 16  # examples that stay unread otherwise
 SHIFTED_UNASKED = "labels that are the input tokens taken as labels='next_token'"
-NOT_SHIFTED = "labels that are the input tokens taken as labels='positions'"
+SAME_TOKENS = "labels that are the input tokens, without a shift"  # the note of a reader that was told so
 
 
 def kind_of_labels(rows: Sequence[TokenRow], asked: Kind) -> Kind:
@@ -38,14 +40,55 @@ def kind_of_labels(rows: Sequence[TokenRow], asked: Kind) -> Kind:
     return "auto" if several_classes and not aligned else "tokens"
 
 
+def with_next_tokens(data: DataSet, asked: Kind) -> DataSet:
+    """Shift labels that are the input tokens, unless another kind was `asked` for.
+
+    A reader does not know the model. It leaves a note, by which a run refuses a model that may not be causal.
+    """
+    if data.shifted:
+        return data
+    if not copies_tokens(data):
+        if asked == "next_token":
+            raise bad_value("labels", asked, "it only for labels that are the input tokens, or for texts in memory")
+        return data
+    if asked not in ("auto", "next_token"):
+        return data.with_notes(SAME_TOKENS)
+
+    train, test = (replace(split, y=shifted_left(split.y)) for split in (data.train, data.test))
+    classes = data.classes
+    if data.open_classes:  # the tokens of a prompt are no labels
+        classes = 1 + int(max(_tokens_of(data, split).max() for split in (train, test)))
+    sha256 = hashlib.sha256(f"{data.sha256} shifted".encode()).hexdigest()
+    data = replace(data, train=train, test=test, classes=classes, sha256=sha256)
+    data = replace(data, tokens=not data.arguments, by_token=True, shifted=True)
+    return data.with_notes(SHIFTED_UNASKED) if asked == "auto" else data
+
+
 def copies_tokens(data: DataSet) -> bool:
-    """True if the labels of the first training examples are their `input_ids`, as Hugging Face's unshifted ones are."""
-    names = [argument.name for argument in data.arguments]
-    if data.targets != "positions" or IDS not in names or DECODER_IDS in names:
+    """True if every counted label is the input token at its position, as Hugging Face's unshifted labels are."""
+    has_decoder = any(argument.name == DECODER_IDS for argument in data.arguments)
+    if data.targets != "positions" or data.label_shape or has_decoder:
         return False
+    for split in (data.train.subset(slice(LOOKED_AT)), data.train, data.test):
+        ids = _tokens_of(data, split)
+        if ids.shape != split.y.shape or not ((ids == split.y) | (split.y == IGNORED)).all():
+            return False
+    return True
+
+
+def _tokens_of(data: DataSet, split: Examples) -> Array:
+    """Return the `input_ids` of a split, or else its first input."""
+    if not data.arguments:
+        return split.x[:]
+    names = [argument.name for argument in data.arguments]
+    place = names.index(IDS) if IDS in names else 0
     ends = np.cumsum([math.prod(argument.shape) for argument in data.arguments])
-    ids, y = np.split(data.train.x[:LOOKED_AT], ends, axis=1)[names.index(IDS)], data.train.y[:LOOKED_AT]
-    return ids.shape == y.shape and bool(((ids == y) | (y == IGNORED)).all())
+    return np.split(split.x[:], ends, axis=1)[place]
+
+
+def shifted_left(labels: Array) -> Array:
+    """Return labels (N, T) in which each position has the label of the next, and the last has none."""
+    return np.pad(labels[:, 1:], ((0, 0), (0, 1)), constant_values=IGNORED)
 
 
 def has_positions(row: TokenRow) -> bool:
@@ -113,4 +156,4 @@ def next_tokens(ids: Array, mask: Array, labels: Array | None, at: str) -> Array
             "or remove the labels and say labels='next_token'",
             stacklevel=2,
         )
-    return np.pad(labels[:, 1:], ((0, 0), (0, 1)), constant_values=IGNORED)
+    return shifted_left(labels)

@@ -55,6 +55,11 @@ def has_tokens(item: Any) -> bool:
     return isinstance(inputs, Mapping) and not is_value(inputs.get(IDS))
 
 
+def has_several_inputs(item: Any) -> bool:
+    """True for an example such as (tokens, mask, labels), whose parts have no names."""
+    return isinstance(item, tuple | list) and len(item) > 2 and not is_value(item[0])
+
+
 def token_rows(items: Iterable[Any], at: str, labels: Sequence[str] = LABELS, pad_id: int | None = None) -> TokenRows:
     """Read all items. The first of the keys `labels` that an item has is its label.
 
@@ -107,7 +112,7 @@ def _cells(item: Any, labels: Sequence[str]) -> tuple[Mapping[str, Any], str | N
         return item, key, None if key is None else item[key]
     if not isinstance(item, tuple | list) or not item or is_value(item[0]):
         return {IDS: item}, None, None
-    if len(item) > 2:
+    if has_several_inputs(item):
         raise InputError(f"got {len(item)} parts; expected tokens and a label, or a mapping that names the parts")
     inputs, label = (*item, None)[:2]
     return inputs if isinstance(inputs, Mapping) else {IDS: inputs}, None, label

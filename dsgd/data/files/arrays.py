@@ -13,7 +13,8 @@ import numpy as np
 
 from dsgd.data.changes import HashedFile, Versions, file_and_member, hashed, versions_of
 from dsgd.data.conversion.assembly import LOOKED_AT, Remedies, assembled
-from dsgd.data.conversion.labels import Array, ArrayKind, check_kind
+from dsgd.data.conversion.labels import Array, Kind, check_kind
+from dsgd.data.conversion.token_labels import with_next_tokens
 from dsgd.data.conversion.values import as_images, check_ids
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.files.array_files import check_room, opened
@@ -37,7 +38,7 @@ class Arrays:
 
     - `x`, `y`: the files of the training inputs (N, ...) and labels (N, ...); `data.npz:NAME` is one of several
     - `test_x`, `test_y`: those of the test examples
-    - `labels`: classes, soft, numbers, binary or positions; auto tells by the training labels
+    - `labels`: classes, soft, numbers, binary, positions, tokens or next_token; auto tells by the training labels
     - `tokens`: true if the inputs are tokens; by default whole numbers with a label for each position are
     """
 
@@ -45,11 +46,11 @@ class Arrays:
     y: str
     test_x: str
     test_y: str
-    labels: ArrayKind = "auto"
+    labels: Kind = "auto"
     tokens: bool | None = None
 
     def __post_init__(self) -> None:
-        check_kind(self.labels, ArrayKind)
+        check_kind(self.labels)
         for name in FILES:
             object.__setattr__(self, name, str(getattr(self, name)))
 
@@ -155,6 +156,7 @@ def _load(spec: Arrays, versions: Versions) -> DataSet:
     train = _examples(spec, "x", x, y, files[named["x"][0]], tokens)
     test = _examples(spec, "test_x", test_x, test_y, files[named["test_x"][0]], tokens).loaded()
     data = assembled(train, test, spec.labels, names=names, tokens=tokens, sha256=digest.hexdigest(), remedies=REMEDIES)
+    data = replace(with_next_tokens(data, spec.labels), sha256=data.sha256)  # that of the files and the settings
     return data if tokens else data.with_doubts(*_doubts_of_types(x, test_x))
 
 

@@ -20,6 +20,7 @@ from dsgd.data.conversion.items import LABELS, row_of, shown
 from dsgd.data.conversion.labels import Array, Kind, check_kind, kind_of
 from dsgd.data.conversion.loaders import is_dataset
 from dsgd.data.conversion.origins import Origin, with_origins
+from dsgd.data.conversion.token_labels import shifted_left, with_next_tokens
 from dsgd.data.conversion.values import check_ids
 from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.lazy.digest import check_files_unchanged, read_data
@@ -126,7 +127,7 @@ class Wishes:
         if self.workers is not None and (type(self.workers) is not int or self.workers < 0):
             raise bad_value("workers", self.workers, "a number of processes, from 0 on")
         check_kind(self.labels)
-        if self.labels not in ("auto", "classes", "soft", "numbers", "positions", "binary"):
+        if self.labels == "tokens":
             raise bad_value("labels", self.labels, "other labels with lazy=True: texts are padded in memory")
 
 
@@ -184,7 +185,17 @@ def lazy_data_set(trains: Mapping[str, Any], tests: Mapping[str, Any], wishes: W
     for piece in (piece for split in splits for piece in _described(split)):
         digest.update(len(piece).to_bytes(8, "big") + piece)
     origins = [Origin(part.indices, len(part.dataset)) for part in splits[0].reader.parts]
-    return with_origins(replace(data, train=trained, test=tested, sha256=digest.hexdigest()), origins)
+    data = with_next_tokens(replace(data, train=trained, test=tested, sha256=digest.hexdigest()), wishes.labels)
+    if data.shifted:
+        data = replace(data, train=_shifting(data.train))
+    return with_origins(data, origins)
+
+
+def _shifting(split: Examples) -> Examples:
+    """Return training examples whose mini-batches shift the labels that they read."""
+    rows = cast("LazyRows", split.x)
+    source = replace(rows.source, labels=shifted_left(rows.source.labels), shifts=True)
+    return replace(split, x=cast("Inputs", replace(rows, source=source)))
 
 
 def _look_at(reader: Reader, wishes: Wishes) -> _Split:

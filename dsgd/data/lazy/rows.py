@@ -48,6 +48,7 @@ class Source:
         draws_labels: True if random transforms change the labels.
         weights: The examples' weights in mini-batches, if they have any.
         workers: The number of processes that read.
+        shifts: True if the labels that are read are the input tokens, and a model learns the next ones.
     """
 
     reader: Reader
@@ -60,6 +61,7 @@ class Source:
     weights: Weights | None
     workers: int
     kept: _Kept = field(default_factory=_Kept, repr=False)
+    shifts: bool = field(default=False, kw_only=True, metadata={"dsgd_digest": False})
 
     def confirm(self, rows: Indices, read: Array) -> None:
         """Raise InputError if examples were `read` with other labels than their data set offers."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.data.conversion.labels import Array, converted
+from dsgd.data.conversion.token_labels import shifted_left
 from dsgd.data.lazy.reader import Read, Request
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.workers import Workers
@@ -121,7 +122,9 @@ class Steps:
         source.confirm(self.rows[places], read)
         if source.offered or self._relabelled:
             return self.y[places]
-        y = converted(read, source.kind, at, read, by_token=read.ndim > 2)
+        y = converted(read, source.kind, at, read, by_token=read.ndim > 2 or source.shifts)
+        if source.shifts:
+            y = shifted_left(y)
         if y.shape[1:] != self.y.shape[1:] or (y.dtype.kind == "i" and y.max() >= source.classes):
             first = int(y.reshape(len(y), -1).max(axis=1).argmax())
             wanted = f"one like those of the first pass, of {source.classes} classes: say classes="

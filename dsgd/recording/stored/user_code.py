@@ -174,7 +174,5 @@ def candidate_tasks(code: UserCode, recorded: Mapping[str, Any]) -> list[Task]:
 
 def has_examples(task: Task, sha256: str | None) -> bool:
     with suppress(UserError):
-        if isinstance(task.data, OwnData) and task.data.has_two_readings:
-            return any(task.data.read_for(causal).sha256 == sha256 for causal in (False, True))
         return sha256 in (None, task.data.load().sha256)
     return False

@@ -1,4 +1,4 @@
-"""Give the data sets of a new run what they take from it: its model's reading of labels, its n and its seed.
+"""Give the data sets of a new run what they take from it: its n and its seed.
 
 The data of a warm start also take the saved run's preprocessing.
 """
@@ -11,14 +11,12 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.data.builtin.generated import Generated
 from dsgd.data.derived.emerging_classes import EmergingClasses
 from dsgd.data.derived.regression import Regression
 from dsgd.data.kept_preprocessing import KeptLoad
 from dsgd.data.preprocessing import Preprocessing
 from dsgd.training.recipe.pretraining import Saved, saved_preprocessing
-from dsgd.training.settings.causal import is_causal
 
 
 def bind_data(run: Any) -> None:
@@ -29,8 +27,6 @@ def bind_data(run: Any) -> None:
 
 def _bound(run: Any, part: Any) -> Any:
     """Return a part of a run, such as its task, with all its data sets as this run needs them."""
-    if isinstance(part, OwnData):
-        return part.read_for(is_causal(run.model)) if part.has_two_readings else part
     if isinstance(part, Generated):
         return part.for_run(run.topology.n, run.seed)
     if isinstance(part, tuple):

@@ -1,0 +1,93 @@
+"""Refuse labels that are the input tokens, unless the user or the model tells if the next token is to be learnt."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dsgd.data import Arrays, HuggingFace
+from dsgd.data.conversion.token_labels import SAME_TOKENS, SHIFTED_UNASKED, copies_tokens
+from dsgd.data.representatives import source_of
+from dsgd.ensemble.kernels.model_loss import LABELS, label_parameter
+from dsgd.errors import KnobError
+from dsgd.models.model import is_users
+from dsgd.training.recipe.losses import OfModel, OfTask
+from dsgd.training.task import brings_examples, data_sources
+from dsgd.training.validation.loss_choice import chosen_loss
+from dsgd.training.validation.module_check import proposed_for
+from dsgd.training.validation.trial_passes import expects_other_shift, trial_examples
+
+if TYPE_CHECKING:
+    from torch import nn
+
+    from dsgd.data import DataSet, DataSource
+    from dsgd.ensemble.modules.real import RealModule
+    from dsgd.training.run import Run
+
+# The ends of the names of Hugging Face's classes. XLM, FlauBERT and XLNet are no causal models, despite their names.
+CAUSAL, NOT_CAUSAL = ("ForCausalLM", "LMHeadModel"), ("WithLMHeadModel", "XLNetLMHeadModel")
+
+
+def check_unasked_shift(run: Run, data: DataSet, module: nn.Module, real: RealModule | None, dry: bool) -> None:
+    """Raise KnobError if the labels came as the input tokens, and it is unknown which token the model should learn."""
+    # The data of a metric or of pre-training follow a task that is shifted on request.
+    sources = [run.task.data] if data.shifted else data_sources(run)
+    if unasked := [source for source in sources if SHIFTED_UNASKED in source.load().description.notes]:
+        if not is_users(run.model) or has_causal_head(module):
+            return
+        takes_own_loss = data.shifted and isinstance(run.loss, OfTask | OfModel)
+        remedy = _remedy(unasked[0])
+    elif not data.shifted and SAME_TOKENS not in data.description.notes and copies_tokens(data):
+        # No reader has made this data set.
+        takes_own_loss = isinstance(chosen_loss(run, data, module, real), OfModel)
+        remedy = "a DataSet from from_torch(train, test, labels='next_token').load()"
+    else:
+        return
+
+    try:
+        if takes_own_loss and _shifts_labels(run, data, module, real):
+            return
+    except KnobError:
+        if dry:  # the module may need the GPU, on which the run tries it again
+            return
+    raise KnobError(
+        "task",
+        f"got labels that are the input tokens, and {type(module).__name__}, which may learn to copy them; expected "
+        f"{remedy}; to learn the same token, as an autoencoder does, say positions in place of next_token",
+    )
+
+
+def has_causal_head(module: nn.Module) -> bool:
+    """True if the module is, or contains, a causal language model of Hugging Face that is no encoder's decoder."""
+    kinds = {kind for layer in module.modules() for kind in type(layer).__mro__}
+    names = {kind.__name__ for kind in kinds if kind.__module__.startswith("transformers")}
+    if "EncoderDecoderModel" in names:
+        return False
+    return any(name.endswith(CAUSAL) and not name.endswith(NOT_CAUSAL) for name in names)
+
+
+def _shifts_labels(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
+    """True if the module takes `labels`, and its own loss shifts them, as Hugging Face's does."""
+    import torch
+
+    if label_parameter(module) != LABELS:
+        return False
+    network = proposed_for(run, data, module, real, OfModel())
+    assert network.model_loss is not None
+    leaf = module.get_parameter(network.layout.names[0])
+    x, y = trial_examples(data, network, leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32)))
+    as_given = replace(network.model_loss, causal=False, shifted=False)
+    return expects_other_shift(replace(data, shifted=True), network, as_given, x, y)
+
+
+def _remedy(source: DataSource) -> str:
+    """Say how the kind of the labels is set for this form of data."""
+    key, reader = "task", source
+    while source_of(reader) is not None:
+        key, reader = f"{key}.source", source_of(reader)
+    if isinstance(reader, Arrays | HuggingFace):
+        return f"{key}.labels=next_token"
+    if brings_examples(reader):  # a command spells it as its setting
+        return "labels='next_token' in the reader"
+    as_task = """task={"name": (train, test), "reader": {"labels": "next_token"}}"""
+    return f"labels='next_token' in from_torch or from_hugging_face, or {as_task}"

@@ -1,5 +1,6 @@
 """Labels that are the input tokens teach the next token in every form of data, or the run is refused."""
 
+from copy import deepcopy
 from dataclasses import dataclass
 from functools import cache
 
@@ -70,12 +71,17 @@ class Unknown(Body):
         return self.logits(input_ids.long())
 
 
+@cache
+def untrained_gpt():
+    return dsgd.train(task=(PAIR, PAIR), model=GPT, **SHORT | {"lr": 0.0}).model()
+
+
 def assert_as_plain_loop(task, model, shift):
     """Compare with gradient descent on the labels `shift` positions ahead, in the rows that the run trains on."""
     run = dsgd.Run(task=task, model=model, **SHORT)
     data = run.task.data.load()
     x = torch.from_numpy(data.train.x[:])[:, :5].long()
-    module = dsgd.train(run.with_settings(lr=0.0)).model()
+    module = deepcopy(untrained_gpt()) if model is GPT else Unknown()
     for _ in range(2):
         logits = module(x) if model is GPT else module.logits(x)
         module.zero_grad()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
@@ -14,12 +15,13 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, Integers, open_tokens
-from dsgd.data.changes import HashedFile, Versions, hashed
+from dsgd.data.changes import HashedFile, Versions
 from dsgd.data.columns import Array
 from dsgd.data.conversion.values import check_ids
 from dsgd.data.described import Description
 from dsgd.data.encoding import Encoding
 from dsgd.data.examples import DataSet, Examples
+from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version
 from topologies.formats.texts import encoding_of
@@ -31,7 +33,9 @@ PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".zst", ".zip")
 CHUNK = 2**22  # characters or tokens that are read at once
 CODE_POINTS = 0x110000
 LOADED_TOKENS = 2**23  # at most; in memory they take 100 MB, and the runs of a sweep can be stacked
-HASHED_WINDOWS = 100_000  # of a whole file with more, the bytes are hashed instead; stored hashes depend on this number
+# Stored hashes depend on these two numbers.
+HASHED_WINDOWS = 100_000  # at most; of a whole file with more, the stored tokens are hashed, which is quicker
+HASHED_PIECE = 2**24  # tokens
 
 
 @dataclass(frozen=True, eq=False)
@@ -139,8 +143,7 @@ def read_windows(text: Text, versions: Versions) -> DataSet:
 
     digest = hashlib.sha256(f"{len(train), len(test)} {text.context} {characters}".encode())
     if text.train_size is None and len(train) > HASHED_WINDOWS:
-        spans[0].file.sha256 = hashed(paths["file"]).sha256
-        digest.update(spans[0].file.sha256 + spans[0].tokens.dtype.str.encode())
+        _hash_tokens(digest, spans[0].tokens)
     else:
         _hash_windows(digest, train)
     _hash_windows(digest, test)
@@ -172,6 +175,15 @@ def _hash_windows(digest: Any, split: Examples) -> None:
     for part in _in_parts(split.x):
         digest.update(part.data)
     digest.update(split.y[:, -1].tobytes())
+
+
+def _hash_tokens(digest: Any, tokens: Integers) -> None:
+    """Hash tokens as they are stored, on all cores."""
+    digest.update(tokens.dtype.str.encode())
+    pieces = np.split(tokens, range(HASHED_PIECE, len(tokens), HASHED_PIECE))
+    with ThreadPoolExecutor(usable_cores()) as threads:
+        for piece in threads.map(hashlib.sha256, (piece.data for piece in pieces)):
+            digest.update(piece.digest())
 
 
 def largest_token(split: Examples) -> int:
@@ -211,7 +223,7 @@ def _open_files(paths: dict[str, Path], token_dtype: str | None) -> tuple[list[_
     are_tokens = {path.suffix.lower() in TOKEN_ENDINGS for path in paths.values()}
     if len(are_tokens) > 1:
         raise bad_value("test_file", str(paths["test_file"]), "the format of file: two texts, or two files of tokens")
-    # Until a file is hashed, any other time or size counts as a change.
+    # Without a hash of a file's bytes, any other time or size counts as a change.
     files = {key: HashedFile(path.absolute(), b"", version(path)) for key, path in paths.items()}
     if True in are_tokens:
         return [_Span(key, files[key], np.asarray(open_tokens(key, paths[key], token_dtype))) for key in paths], ""

@@ -957,6 +957,8 @@ def equal_to_new_runs(copy, attempt):
             new[name] = per_step(new[name])
         if new[name].forgers:
             new[name] = new[name].with_settings(**{"attack.own_shards": True})
+        if isinstance(new[name].task.data, dsgd.data.Text):
+            new[name] = new[name].with_settings(**{"task.train_size": runs[name].task.data.train_size})
         assert runs[name] == new[name]
         assert runs[name].with_settings(seed=1) == new[name].with_settings(seed=1)
         check_row(dsgd.train(runs[name]).history[-1], then)

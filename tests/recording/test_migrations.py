@@ -63,7 +63,7 @@ def wrong_folders(monkeypatch):
         ("0.6.0", "lists", "index lists counted"),
     ],
 )
-def test_show_and_report_name_the_fault(dsgd_command, release, prefix, name, words):
+def test_show_and_report_name_the_fault(dsgd_command, undrawn, release, prefix, name, words):
     shutil.copytree(RELEASED / release / "wrong", ".", dirs_exist_ok=True)
     for command in ("show", "report"):
         status, _, err = dsgd_command(command, prefix + name)

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.blocks import over_pieces
 from dsgd.ensemble.gpu_errors import is_fatal
-from dsgd.ensemble.kernels.criteria import OF_MODEL
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.fusion.plan import LEAST_INPUTS_ALONE, plan_blocks, reason_against, split_rows
 from dsgd.ensemble.kernels.interface import RowFunction
@@ -128,8 +127,7 @@ class Vmapped:
         """Call `take` for every block. Keep the replicas' buffers where they move."""
         network = self.network
         buffers, moved = buffers_of(network, p)
-        if network.criterion == OF_MODEL:
-            _load_rules_for_losses()
+        _load_rules_for_losses()
 
         def one_block(rows: slice) -> None:
             worker = free_worker(network, p.matrix)

@@ -19,12 +19,18 @@ SHORT = {"n": 2, "batch_size": 4, "steps": 2}
 TUNING = {"lr": [0.1, 0.2], "widen": 0, **SHORT}
 
 
+def pairs(x, y):
+    return (x[:30], y[:30]), (x[30:], y[30:])
+
+
 @pytest.mark.parametrize(
     ("settings", "column"),
     [
         ({"task": DOMAIN, "model": "neural_lm"}, LOSS),
         ({"task": DOMAIN | {"labels": "each"}, "model": GPT}, LOSS),
         ({"task": from_torch(ROWS[:30], ROWS[30:], labels="next_token"), "model": GPT}, LOSS),
+        ({"task": pairs(ROWS[:, :-1], ROWS[:, 1:]), "model": GPT}, LOSS),
+        ({"task": pairs(ROWS, ROWS.flip(1)), "model": GPT}, ACCURACY),
         ({"task": DOMAIN, "model": "neural_lm", "maximize": "test_accuracy"}, ACCURACY),
     ],
 )

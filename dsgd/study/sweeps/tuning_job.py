@@ -35,8 +35,9 @@ from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, without_test_columns
 from dsgd.training.run import Run
 from dsgd.training.settings.parameters import without
-from dsgd.training.settings.task_defaults import predicts_tokens, text_file_of
+from dsgd.training.settings.task_defaults import text_file_of
 from dsgd.training.validation.fit import check as check_run
+from dsgd.training.validation.shift import predicts_tokens
 
 HELD_OUT = 0.1  # of the training examples, if the data have no validation set
 SAME_RUN = "got the same tuning run for every value; expected a setting that it uses"

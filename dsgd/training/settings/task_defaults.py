@@ -52,10 +52,10 @@ def text_file_of(task: Task) -> Text | None:
     return cast("Text", source) if reads_file(source) else None
 
 
-def predicts_tokens(task: Task) -> bool:
-    """Return True if the labels are the next tokens of a text. Such a task is judged by its loss, not its accuracy."""
+def is_text(task: Task) -> bool:
+    """Return True if a run's task is or wraps the task text."""
     _, source = _innermost(task)
-    return isinstance(source, Text) or task.data.load().shifted
+    return isinstance(source, Text)
 
 
 def task_defaults(task: object) -> Mapping[str, Any]:

@@ -1,4 +1,4 @@
-"""Refuse labels that are the input tokens, unless the user or the model tells if the next token is to be learnt."""
+"""Tell if a task predicts the next token, and refuse labels that are the input tokens where that is unknown."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from dsgd.ensemble.kernels.model_loss import LABELS, label_parameter
 from dsgd.errors import KnobError
 from dsgd.models.model import is_users
 from dsgd.training.recipe.losses import OfModel, OfTask
-from dsgd.training.task import brings_examples, data_sources
+from dsgd.training.settings.task_defaults import is_text
+from dsgd.training.task import Task, brings_examples, data_sources
 from dsgd.training.validation.loss_choice import chosen_loss
 from dsgd.training.validation.module_check import proposed_for
-from dsgd.training.validation.trial_passes import expects_other_shift, trial_examples
+from dsgd.training.validation.trial_passes import expects_other_shift, share_of_inputs, trial_examples
 
 if TYPE_CHECKING:
     from torch import nn
@@ -55,6 +56,12 @@ def check_unasked_shift(run: Run, data: DataSet, module: nn.Module, real: RealMo
         f"got labels that are the input tokens, and {type(module).__name__}, which may learn to copy them; expected "
         f"{remedy}; to learn the same token, as an autoencoder does, say positions in place of next_token",
     )
+
+
+def predicts_tokens(task: Task) -> bool:
+    """Return True if the labels are the next tokens of a text. Such a task is judged by its loss, not its accuracy."""
+    data = task.data.load()
+    return is_text(task) or data.shifted or share_of_inputs(data, ahead=1) == 1
 
 
 def has_causal_head(module: nn.Module) -> bool:

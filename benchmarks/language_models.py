@@ -1,4 +1,4 @@
-"""Time nanoGPT's CPU recipe in dsgd and in its own loop, and the opening of a large token file.
+"""Time nanoGPT's CPU recipe in dsgd and in its own loop, and the first step on a large token file.
 
     OMP_NUM_THREADS=1 python -m benchmarks.language_models NANOGPT
 
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from time import perf_counter
+from time import perf_counter, sleep
 
 import numpy as np
 
@@ -40,15 +40,22 @@ run = runpy.run_path({str(EXAMPLE)!r})["run"]
 result = dsgd.train(run, seed=int(sys.argv[1]), out=sys.argv[2], measure_every=int(sys.argv[3]) or None)
 print("val loss", round(result.history[-1]["test_loss_mean_model"], 4))
 """
-OPENING = """
+FIRST_STEP = """
+import os
 import sys
 import dsgd
 
-dsgd.Run(task={"name": "text", "file": "tokens.bin", "context": int(sys.argv[1])}).task.data.load()
+class Leave:
+    def stepped(self, step):
+        os._exit(0)
+
+task = {"name": "text", "file": "tokens.bin", "context": int(sys.argv[1])}
+model = {"name": "gpt", "width": 16, "depth": 1, "heads": 1}
+dsgd.train(task=task, model=model, n=2, tokens=1e9, observers=[Leave()])
 """
 INTERVALS = {"dsgd with `measure_every=2000`": 2000, "dsgd with the default evaluations": 0}
 CONTEXTS = (64, 256, 1024)
-PIECES, PIECE_TOKENS, VOCABULARY = 200, 10**7, 50_257
+PIECES, PIECE_TOKENS, VOCABULARY = 200, 10**7, 256
 
 TITLE = """# Language models
 
@@ -65,9 +72,11 @@ LOSSES = """
 dsgd's validation loss on the last tenth of the text is {ours}, with one seed per round.
 `train.py` prints {theirs}, from a sample of 20 mini-batches.
 
-## Opening 4 GB of tokens
+## The first step on 4 GB of tokens
 
-The process imports dsgd, and reads the default number of windows. The file is not in the page cache.
+The process imports dsgd, reads the whole file for its hash and vocabulary, evaluates, and takes the first step of a
+budget of 10⁹ tokens. The vocabulary is 256, `gpt` has one layer of width 16, and n = 2. The file is not in the page
+cache. The memory leaves out the file's mapped pages, which the system frees when it needs them.
 
 | context | wall-clock time, s | peak memory, GB |
 | --- | --- | --- |"""
@@ -75,11 +84,9 @@ The process imports dsgd, and reads the default number of windows. The file is n
 
 @dataclass(frozen=True)
 class Measured:
-    """The costs and the output of one process."""
+    """The CPU time and the output of one process."""
 
     cpu_seconds: float
-    seconds: float
-    gigabytes: float
     output: str
 
     @property
@@ -89,14 +96,13 @@ class Measured:
 
 def measure(arguments: list[str], folder: Path) -> Measured:
     """Run Python with these arguments in a folder."""
-    began = perf_counter()
     with subprocess.Popen([sys.executable, *arguments], cwd=folder, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout
         output = process.stdout.read()
         _, status, usage = os.wait4(process.pid, 0)
     if status:
         raise SystemExit(f"{arguments[0]} has failed:\n{output}")
-    return Measured(usage.ru_utime + usage.ru_stime, perf_counter() - began, usage.ru_maxrss * 1024 / 1e9, output)
+    return Measured(usage.ru_utime + usage.ru_stime, output)
 
 
 def compare_recipe(nanogpt: Path, rounds: int, scratch: Path) -> None:
@@ -115,20 +121,32 @@ def compare_recipe(nanogpt: Path, rounds: int, scratch: Path) -> None:
     print(LOSSES.format(ours=", ".join(one.loss for one in runs), theirs=theirs[0].loss))
 
 
-def open_tokens(rounds: int, scratch: Path) -> None:
-    """Print the time and memory of opening the token file at each context."""
+def first_step(context: int, folder: Path) -> tuple[float, float]:
+    """Return the seconds until the first step, and the most gigabytes that were no mapped pages of a file."""
+    began, peak = perf_counter(), 0
+    with subprocess.Popen([sys.executable, "-c", FIRST_STEP, str(context)], cwd=folder) as process:
+        while process.poll() is None:
+            status = Path(f"/proc/{process.pid}/status").read_text("utf-8")
+            peak = max(peak, sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+) kB", status))))
+            sleep(0.01)
+    if process.returncode:
+        raise SystemExit("the run on the token file has failed")
+    return perf_counter() - began, peak * 1024 / 1e9
+
+
+def start_on_tokens(rounds: int, scratch: Path) -> None:
+    """Print the time and memory until the first step at each context."""
     generator = np.random.default_rng(0)
     with (scratch / "tokens.bin").open("wb") as file:
         for _ in range(PIECES):
             generator.integers(0, VOCABULARY, PIECE_TOKENS, np.uint16).tofile(file)
         os.fsync(file.fileno())
         for context in CONTEXTS:
-            openings = []
+            costs = []
             for _ in range(rounds):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-                openings.append(measure(["-c", OPENING, str(context)], scratch))
-            seconds = median(one.seconds for one in openings)
-            gigabytes = median(one.gigabytes for one in openings)
+                costs.append(first_step(context, scratch))
+            seconds, gigabytes = map(median, zip(*costs, strict=True))
             print(f"| {context:,} | {seconds:.1f} | {gigabytes:.2f} |")
 
 
@@ -140,7 +158,7 @@ def main() -> None:
     print(TITLE.format(cpu=cpu_name(), cores=usable_cores(), rounds=options.rounds))
     with TemporaryDirectory() as scratch:
         compare_recipe(options.nanogpt, options.rounds, Path(scratch))
-        open_tokens(options.rounds, Path(scratch))
+        start_on_tokens(options.rounds, Path(scratch))
 
 
 if __name__ == "__main__":

@@ -163,6 +163,10 @@ def damage(file):
 
 def custom_code(copy):
     """Return the arguments that give `dsgd.load` a folder's custom model."""
+    if copy.frozen.parent.name == "language":
+        name = "next_token" if copy.name in ("tuned", "equivalence") else copy.name
+        model = copy.program.SETTINGS[name]()["model"]
+        return {"model": model} if callable(model) else {}
     match copy.path.name:
         case "batch_norm":
             return {"plugins": "normalised.py"}

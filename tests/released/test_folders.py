@@ -139,6 +139,32 @@ def settings_row(folders, operation, outcome, thorough=""):
     return Row("0.7", folders, operation, outcome, "settings", thorough)
 
 
+# Runs of 0.7 whose loss, labels or tokens are taken otherwise today. These were wrong, and open with a warning.
+OWN_LOSS = "than its own"
+WRONG_LANGUAGE = {
+    "auxiliary": OWN_LOSS,
+    "penalty": OWN_LOSS,
+    "padded": OWN_LOSS,
+    "copying": "shifted",
+    "probabilities": "loss did not fit",
+    "wide": "another type|token_dtype",
+    "cut_shard": "cut short|its header states",
+    "refitted": "preprocessing",
+}
+# These meet a refusal when they are to train on, which has these words.
+DOUBTFUL_LANGUAGE = {
+    "autoencoder": "labels=",
+    "shifted": "labels=",
+    "same_file": "test_file",
+}
+KEPT_LANGUAGE = "source agreeing last_position named_loss next_token narrow rare_token long"
+ALL_LANGUAGE = " ".join([*WRONG_LANGUAGE, *DOUBTFUL_LANGUAGE, KEPT_LANGUAGE, "smoothing"])
+
+
+def language_row(folders, operation, outcome, thorough=""):
+    return Row("0.7", folders, operation, outcome, "language", thorough)
+
+
 TABLE = [
     # Every folder gives what it has stored: history, weights, model and tables.
     Row(ALL, f"finished {RUNS} sweep {SWEEPS} study equivalence batches tuned", o.load_each_run, o.whole),
@@ -252,6 +278,25 @@ TABLE = [
     settings_row("named", o.call("named"), o.reused_only(*SAME_MEANING.split(), "sam_seconds")),  # timed anew
     settings_row("overridden", o.resume_without_last_trial, o.has_lost_run_again),
     settings_row("sizes", o.load_runs, o.has_sizes(6, 16)),
+    # A run with another loss, other labels or other tokens than today's shows what it has trained, and counts as no other.
+    language_row(ALL_LANGUAGE.replace(" wide cut_shard", ""), o.load_with_run, o.as_trained),
+    language_row(f"{ALL_LANGUAGE} tuned equivalence", o.load_each_run, o.whole, thorough="0.7"),
+    language_row(f"{interrupted(ALL_LANGUAGE)} named", "show {}", o.shown, thorough="0.7"),
+    language_row(f"{ALL_LANGUAGE} {interrupted(ALL_LANGUAGE)} named", o.report, o.reported, thorough="0.7"),
+    language_row("tuned equivalence", o.report_each_run, o.each_reported, thorough="0.7"),
+    language_row("smoothing rare_token long same_file refitted", o.load, o.as_trained),
+    language_row("wide cut_shard", o.load_each_run, o.whole_and_warned("file of tokens")),
+    language_row("smoothing", o.load_each_run, o.whole_and_warned("perplexity")),
+    *(language_row(name, o.load_with_run, o.whole_and_warned(why)) for name, why in WRONG_LANGUAGE.items()),
+    *(language_row(interrupted(name), o.resume_own_run, o.refused(why)) for name, why in WRONG_LANGUAGE.items()),
+    *(language_row(interrupted(name), o.resume_own_run, o.refused(why)) for name, why in DOUBTFUL_LANGUAGE.items()),
+    language_row(interrupted(KEPT_LANGUAGE), o.resume_own_run, o.continued),
+    language_row(interrupted("narrow rare_token long"), "resume {}", o.continued),
+    language_row("long", o.find_for_a_sweep, o.is_not_found),
+    language_row("named", o.call("named"), o.reused_only("source", "agreeing", "last_position", "named_loss")),
+    language_row("tuned", o.call("tune"), o.reused),
+    language_row("equivalence", "show {}", o.prints_answer),
+    language_row("equivalence", o.call("equivalence"), o.reused),
     # Sweeps, tunings and studies reuse their finished runs, and continue the others.
     Row(ALL, "sweep", "show {}", o.prints("ring", "complete")),
     Row(ALL, "sweep", o.compare_runs, o.prints("ring", "complete")),

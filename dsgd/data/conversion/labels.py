@@ -12,18 +12,17 @@ from dsgd.data.conversion.values import MOST_CLASSES, read_label
 from dsgd.ensemble.kernels.criteria import IGNORED, Targets
 from dsgd.errors import InputError, bad_value
 
-ArrayKind = Literal["auto", "classes", "soft", "numbers", "positions", "tokens", "binary"]
-Kind = Literal[ArrayKind, "next_token"]  # which makes labels of the inputs
+Kind = Literal["auto", "classes", "soft", "numbers", "positions", "tokens", "binary", "next_token"]
 Array = npt.NDArray[Any]
 
 SUM_TOLERANCE = 1e-2  # of probabilities that were saved in 16 bits
 UNLABELLED = -1  # in the data sets of Hugging Face
 
 
-def check_kind(kind: str, kinds: object = Kind) -> None:
+def check_kind(kind: str) -> None:
     """Raise ValueError for an unknown kind of labels."""
-    if kind not in get_args(kinds):
-        raise bad_value("labels", kind, f"one of {', '.join(get_args(kinds))}")
+    if kind not in get_args(Kind):
+        raise bad_value("labels", kind, f"one of {', '.join(get_args(Kind))}")
 
 
 def label_array(label: Any) -> Array:

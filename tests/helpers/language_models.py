@@ -40,7 +40,10 @@ class Body(nn.Module):
     def loss(self, logits, targets):
         """Like many published models, it needs contiguous targets, and does not ignore -100."""
         fit = cross_entropy(logits.view(-1, logits.shape[-1]), targets.view(-1), ignore_index=-1)
-        return fit + self.penalty * logits.square().mean()
+        return self.penalised(fit, logits)
+
+    def penalised(self, fit, logits):
+        return fit + self.penalty * logits.square().mean() if self.penalty else fit
 
 
 class LastPosition(Body):
@@ -99,10 +102,10 @@ class Shifting(Body):
         if labels is None:
             return {"logits": logits}
         fit = cross_entropy(logits.mT, pad(labels[:, 1:], (0, 1), value=-100))
-        return {"logits": logits, "loss": fit + self.penalty * logits.square().mean()}
+        return {"logits": logits, "loss": self.penalised(fit, logits)}
 
 
 class NotShifting(Body):
     def forward(self, idx, labels):
         logits = self.logits(idx)
-        return {"logits": logits, "loss": cross_entropy(logits.mT, labels) + self.penalty * logits.square().mean()}
+        return {"logits": logits, "loss": self.penalised(cross_entropy(logits.mT, labels), logits)}

@@ -116,7 +116,7 @@ def test_no_difference_is_too_small_or_too_rare(loss_of):
     [
         (Head(plain, dropout=0.5), CLASSES),
         (LossOrLogits(plain), CLASSES),
-        (Head(lambda module, z, y: -z.log_softmax(dim=1).gather(1, y[:, None]).mean() + 0.0 * z.std()), CLASSES),
+        (Head(lambda module, z, y: -z.log_softmax(dim=1).gather(1, y[:, None]).mean()), CLASSES),
         (Head(lambda module, z, y: mse_loss(z[:, 0], y), 1), NUMBERS),
         (Head(lambda module, z, y: binary_cross_entropy_with_logits(z[:, 0], y), 1), SIGNS),
     ],
@@ -134,9 +134,11 @@ def test_mixup_needs_an_equal_or_a_named_loss():
     torch.testing.assert_close(named.params, wanted)
 
 
-def test_a_loss_that_fails_on_the_labels_is_reported():
-    with pytest.warns(UserWarning, match="trains on the task's loss, since the loss of Head fails on the labels"):
+def test_a_loss_that_fails_on_the_labels_is_refused_unless_another_is_named():
+    with pytest.raises(KnobError, match=r"Head, whose own loss fails on the labels .*name a loss="):
         dsgd.train(run_of(Head(binary)))
+    named = dsgd.train(run_of(Head(binary), loss="cross_entropy"))
+    torch.testing.assert_close(named.params, dsgd.train(run_of(Head(plain))).params)
 
 
 class Bigram(nn.Embedding):

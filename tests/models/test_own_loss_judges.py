@@ -33,7 +33,8 @@ class Language(nn.Module):
         if labels is None:
             return {"logits": logits}
         labels = functional.pad(labels[:, 1:], (0, 1), value=-100) if self.shifts else labels
-        return {"logits": logits, "loss": functional.cross_entropy(logits.mT, labels) + self.penalty * logits.std()}
+        loss = functional.cross_entropy(logits.mT, labels)
+        return {"logits": logits, "loss": loss + self.penalty * logits.std() if self.penalty else loss}
 
 
 class Margin(Tagger):

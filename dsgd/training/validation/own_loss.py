@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from itertools import product
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -79,9 +79,8 @@ def compare_losses(
         loss, logits = trial_passes.returned(network, own, x, y)
     except KnobError as error:
         cause = str(error.__cause__ or "").partition("\n")[0]  # empty if the module runs, and returns no loss
-        if outputs is None:
-            return LossComparison(failure=cause if unnamed else "")
-        return _left_out(run, module, cause and f"fails on the labels ({cause}); to accept that, name a loss")
+        keeps_tasks = not unnamed or (outputs is not None and data.targets == "soft")
+        return LossComparison(failure="" if keeps_tasks else cause)
 
     form = run.checks.outputs or ModelOutputs()
     lacks_logits = parameter == LABELS and (form.single or form.item is not None) and own == usual and not form.tokens
@@ -102,20 +101,13 @@ def compare_losses(
         return LossComparison()
     if trial_passes.expects_other_shift(data, network, own, x, y):
         only_shifts = _agrees(network, own, x, y, tolerance=math.inf)
-        return _left_out(run, module, "" if only_shifts else f"expects another shift; {_shift_remedy(own)}")
+        return LossComparison(warning="" if only_shifts else _shift_warning(own))
     if all(_agrees(network, own, *batch, tolerance) for batch in batches):
         return LossComparison()
 
     logits_apart = not has_logits or (other_logits and data.targets != "positions")
     own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)
     return LossComparison(takes_own=True, own=own, declares=any(problem_types))
-
-
-def _left_out(run: Run, module: nn.Module, why: str) -> LossComparison:
-    """Keep the run's loss. Warn of the reason, if there is one and the user has named no loss."""
-    if not why or not isinstance(run.loss, OfTask):
-        return LossComparison()
-    return LossComparison(f"dsgd trains on the task's loss, since the loss of {type(module).__name__} {why}")
 
 
 def _batches(data: DataSet, network: Network, like: Tensor) -> list[Examples]:
@@ -218,13 +210,9 @@ def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: f
     with torch.enable_grad(), torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda _: x.new_empty(0)):
         try:
             with trial_passes.nearby(network, x) as module:
-                counters = _counters(module)
                 loss, _ = own.returned(network.call, module, x, y)
-                may_warm_up = _counters(module) != counters
-                forks = _forks(loss, may_warm_up)
             with trial_passes.nearby(network, x) as module:
                 outputs = own.without_labels(network.call, module, x)
-                has_further_term = _forks(outputs, may_warm_up) != forks
                 scored = own.predicted(y) if own.shifted else y
                 each = network.criterion_of(network.call.layout(outputs.detach(), len(x)).to(x.dtype), scored)
         except KnobError:
@@ -232,41 +220,22 @@ def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: f
     if network.by_token:
         each = each * token_weights(network.tokens_in(scored))
     same = math.isclose(each.mean(), loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
-    return same and not has_further_term
+    return same and _forks(loss) == _forks(outputs)
 
 
-def _counters(module: nn.Module) -> list[float]:
-    """List the single numbers in the module's attributes and buffers."""
-    attributes = [value for layer in module.modules() for value in vars(layer).values()]
-    buffers = [buffer.item() for buffer in module.buffers() if buffer.numel() == 1]
-    return [value for value in (*attributes, *buffers) if isinstance(value, int | float)]
-
-
-def _forks(result: Tensor, with_zeros: bool) -> int:
-    """Count how often two tensors that depend on the parameters were combined to compute the result.
-
-    A term with the coefficient 0 counts only `with_zeros`.
-    """
-    import torch
-
-    def is_zero(node: Any) -> bool:
-        # Reading a layer's factor would repeat its activation checkpoint.
-        scales_scalar = node.name() == "MulBackward0" and not node._input_metadata[0].shape
-        factor = node._saved_other if scales_scalar else None
-        return bool((factor.tolist() if isinstance(factor, torch.Tensor) else factor) == 0)
-
+def _forks(result: Tensor) -> int:
+    """Count how often two tensors that depend on the parameters were combined to compute the result."""
     forks, seen = 0, {result.grad_fn}
     waiting = [result.grad_fn] if result.grad_fn else []
     while waiting:
         inputs = [node for node, _ in waiting.pop().next_functions if node is not None]
-        inputs = [node for node in inputs if with_zeros or not is_zero(node)]
         forks += max(0, len(inputs) - 1)
         waiting += {*inputs} - seen
         seen.update(inputs)
     return forks
 
 
-def _shift_remedy(own: ModelLoss) -> str:
+def _shift_warning(own: ModelLoss) -> str:
     """Say how to train on the auxiliary loss of a module that expects its labels with another shift."""
     if own.shifted:
         change = f"rename the model's parameter `{LABELS}` to `{TARGETS}`"
@@ -274,4 +243,4 @@ def _shift_remedy(own: ModelLoss) -> str:
         change = f"rename the model's parameter `{TARGETS}` to `{LABELS}`"
     else:
         change = "give the reader the input tokens with labels='next_token'"
-    return f"to include its further terms, {change}"
+    return f"dsgd trains on the task's loss, since the model's expects another shift; for its further terms, {change}"

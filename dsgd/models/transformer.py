@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 MOST_BLOCKS = 1000
 GPT_DEVIATION = 0.02
+QUERIES_AT_ONCE = 128  # of a causal model
 
 
 @dataclass(frozen=True)
@@ -98,12 +99,23 @@ def _module_class() -> type[nn.Module]:
             normal, x = self.norm1(x), x[:, start:]
             query = self._parted(self.query(normal[:, start:]))
             key, value = map(self._parted, self.key_value(normal).chunk(2, dim=2))
+            x = x + self.mixed(self._attend(query, key, value).transpose(1, 2).flatten(2))
+            return x + self.down(gelu(self.up(self.norm2(x))))
+
+        def _attend(self, query: Tensor, key: Tensor, value: Tensor) -> Tensor:
+            """Average the values for each query. The queries are those of the keys' last positions."""
+            queries, keys = query.shape[2], key.shape[2]
+            if self.causal and queries > QUERIES_AT_ONCE:
+                # The earlier queries need no later keys, so a long context takes half the time and less memory.
+                half = queries // 2
+                seen = keys - queries + half
+                earlier = self._attend(query[:, :, :half], key[:, :, :seen], value[:, :, :seen])
+                return torch.cat([earlier, self._attend(query[:, :, half:], key, value)], dim=2)
             scores = query @ key.mT / math.sqrt(key.shape[-1])
             if self.causal:
-                scores = scores + torch.full(scores.shape[-2:], -math.inf, dtype=scores.dtype, device=x.device).triu(1)
-            shares = scores.softmax(dim=-1)
-            x = x + self.mixed((shares @ value).transpose(1, 2).flatten(2))
-            return x + self.down(gelu(self.up(self.norm2(x))))
+                mask = torch.full((queries, keys), -math.inf, dtype=scores.dtype, device=scores.device)
+                scores = scores + mask.triu(1 + keys - queries)
+            return scores.softmax(dim=-1) @ value
 
         def _parted(self, x: Tensor) -> Tensor:
             """Reshape (batch, positions, width) to (batch, heads, positions, width / heads)."""

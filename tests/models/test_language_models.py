@@ -3,12 +3,12 @@
 import pytest
 import torch
 from torch.func import functional_call, grad, vmap
-from torch.nn.functional import cross_entropy
+from torch.nn.functional import cross_entropy, scaled_dot_product_attention
 
 from dsgd.ensemble.kernels import way_of
 from dsgd.ensemble.objective import Batch, network
 from dsgd.ensemble.params import Params
-from dsgd.models import NeuralLm, Transformer
+from dsgd.models import Gpt, NeuralLm, Transformer
 
 CONTEXT, CLASSES = 6, 11
 CASES = [NeuralLm(5, 7), Transformer(8, 1, 2), Transformer(8, 3, 4)]
@@ -122,3 +122,11 @@ def test_impossible_knobs_and_inputs_are_refused():
     for spec in CASES:
         with pytest.raises(ValueError, match="windows of tokens"):
             spec.build((1, 8, 8), 10)
+
+
+def test_a_long_causal_context_has_the_attention_of_torch():
+    block = Gpt(4, 1, 2).build((301,), CLASSES).blocks[0]
+    inputs = torch.randn(3, 2, 2, 301, 2, dtype=torch.float64, requires_grad=True)
+    found, wanted = block._attend(*inputs), scaled_dot_product_attention(*inputs, is_causal=True)
+    torch.testing.assert_close(found, wanted)
+    torch.testing.assert_close(*(torch.autograd.grad(one.square().sum(), inputs) for one in (found, wanted)))

@@ -95,7 +95,7 @@ NUMBERS = {"read": {"labels": "numbers"}}
         (Language(shifts=False), COPIED, {"read": {"labels": "next_token"}}, shifted, None),
         (Language(shifts=True), NEXT, {}, unshifted, None),
         (Language(shifts=True, penalty=1e-2), NEXT, {}, unshifted, "input tokens with labels='next_token'"),
-        (Language(shifts=False, penalty=1e-2), COPIED, {"read": {"labels": "next_token"}}, shifted, "to `targets`"),
+        (Language(shifts=False, penalty=1e-2), COPIED, {"read": {"labels": "next_token"}}, shifted, "as `targets`"),
         (Language(shifts=True), REVERSED, {}, own, None),
     ],
 )

@@ -12,7 +12,7 @@ import numpy as np
 
 from dsgd.data.conversion.labels import Array, Kind
 from dsgd.data.conversion.token_rows import TokenRow, TokenRows
-from dsgd.data.examples import DataSet, Examples
+from dsgd.data.examples import DataSet
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.errors import InputError, bad_value
@@ -57,7 +57,7 @@ def with_next_tokens(data: DataSet, asked: Kind) -> DataSet:
     train, test = (replace(split, y=shifted_left(split.y)) for split in (data.train, data.test))
     classes = data.classes
     if data.open_classes:  # the tokens of a prompt are no labels
-        classes = 1 + int(max(_tokens_of(data, split).max() for split in (train, test)))
+        classes = 1 + int(max(input_tokens(data, split.x[:]).max() for split in (train, test)))
     sha256 = hashlib.sha256(f"{data.sha256} shifted".encode()).hexdigest()
     data = replace(data, train=train, test=test, classes=classes, sha256=sha256)
     data = replace(data, tokens=not data.arguments, by_token=True, shifted=True)
@@ -66,24 +66,29 @@ def with_next_tokens(data: DataSet, asked: Kind) -> DataSet:
 
 def copies_tokens(data: DataSet) -> bool:
     """True if every counted label is the input token at its position, as Hugging Face's unshifted labels are."""
-    has_decoder = any(argument.name == DECODER_IDS for argument in data.arguments)
-    if data.targets != "positions" or data.label_shape or has_decoder:
+    if data.targets != "positions" or data.label_shape or DECODER_IDS in input_names(data):
         return False
     for split in (data.train.subset(slice(LOOKED_AT)), data.train, data.test):
-        ids = _tokens_of(data, split)
+        ids = input_tokens(data, split.x[:])
         if ids.shape != split.y.shape or not ((ids == split.y) | (split.y == IGNORED)).all():
             return False
     return True
 
 
-def _tokens_of(data: DataSet, split: Examples) -> Array:
-    """Return the `input_ids` of a split, or else its first input."""
-    if not data.arguments:
-        return split.x[:]
-    names = [argument.name for argument in data.arguments]
-    place = names.index(IDS) if IDS in names else 0
-    ends = np.cumsum([math.prod(argument.shape) for argument in data.arguments])
-    return np.split(split.x[:], ends, axis=1)[place]
+def input_tokens(data: DataSet, x: Array) -> Array:
+    """Return the `input_ids` of some inputs x, or else their first input."""
+    names = input_names(data)
+    return input_called(data, x, IDS if IDS in names else names[0]) if names else x
+
+
+def input_names(data: DataSet) -> list[str]:
+    return [argument.name for argument in data.arguments]
+
+
+def input_called(data: DataSet, x: Array, name: str) -> Array:
+    """Return one of the several inputs that stand side by side in the rows of x."""
+    place, sizes = input_names(data).index(name), [math.prod(argument.shape) for argument in data.arguments]
+    return x[:, sum(sizes[:place]) : sum(sizes[: place + 1])].reshape(len(x), *data.arguments[place].shape)
 
 
 def shifted_left(labels: Array) -> Array:

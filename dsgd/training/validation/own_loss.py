@@ -59,17 +59,14 @@ def compare_losses(
 
     `criterion` and `call` are those of the run without the module's loss.
     """
-    import torch
-
-    parameter, unnamed = label_parameter(module), isinstance(run.loss, OfTask)
-    may_decode = parameter == LABELS and data.targets == "positions"
-    if not (may_have_own_loss(run, module) or may_decode or isinstance(run.loss, OfModel)):
+    if not (may_have_own_loss(run, module) or _may_decode(data, module) or isinstance(run.loss, OfModel)):
         return LossComparison()
+    unnamed = isinstance(run.loss, OfTask)
     network = replace(proposed(module, criterion, None, call, data.targets), real=real, by_token=data.by_token)
-    leaf = module.get_parameter(network.layout.names[0])
-    batches = _batches(data, network, leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32)))
-    x, y = max(batches, key=lambda batch: float((batch[1] == IGNORED).float().mean()))
+    batches = _batches(data, network)
+    x, y = batches[0]
 
+    # Which of the two losses can be computed?
     outputs = None if isinstance(run.loss, OfModel) else _fitting_outputs(network, x, y)
     if outputs is not None and outputs.shape[-1] < data.outputs:
         return LossComparison()  # refused later; on a GPU, a label without an output would end the process
@@ -81,37 +78,44 @@ def compare_losses(
         cause = str(error.__cause__ or "").partition("\n")[0]  # empty if the module runs, and returns no loss
         keeps_tasks = not unnamed or (outputs is not None and data.targets == "soft")
         return LossComparison(failure="" if keeps_tasks else cause)
-
     form = run.checks.outputs or ModelOutputs()
-    lacks_logits = parameter == LABELS and (form.single or form.item is not None) and own == usual and not form.tokens
-    if outputs is None or lacks_logits:
+    lacks_logits = own == usual and own.parameter == LABELS and (form.single or form.item is not None)
+    if outputs is None or (lacks_logits and not form.tokens):
         return LossComparison(takes_own=unnamed, only_own=unnamed, own=own)
-    has_logits = logits is not None and logits.shape == outputs.shape
-    tolerance = trial_passes.tolerance(module)
-    other_logits = logits is not None and has_logits and not (logits - outputs).norm() <= tolerance * outputs.norm()
-    if may_decode and other_logits:
-        return LossComparison(takes_own=unnamed and not data.shifted, own=own, decodes=True)
 
-    if not unnamed or (own.loss_anywhere and not _reads_labels(network, own, x, y)):
+    # A decoder needs its labels, whatever the loss.
+    has_logits = logits is not None and logits.shape == outputs.shape
+    other_logits = logits is not None and has_logits and not trial_passes.are_close(module, logits, outputs)
+    if other_logits and _may_decode(data, module):
+        return LossComparison(takes_own=unnamed and not data.shifted, own=own, decodes=True)
+    if not unnamed or _is_penalty(network, own, x, y) or _is_guessed_loss(data, module, loss, outputs, y):
         return LossComparison()
-    problem_types = _problem_types(module) if y.is_floating_point() else []
-    # Without a `problem_type`, Hugging Face takes soft labels and a regression's numbers for multi-label classes.
-    undeclared = problem_types and not any(problem_types) and data.criterion != BINARY
-    if undeclared and math.isclose(binary_cross_entropy(outputs, y).mean(), loss, rel_tol=tolerance):
-        return LossComparison()
+    logits_apart = not has_logits or (other_logits and data.targets != "positions")
+    return _own_unless_same(data, network, own, batches, logits_apart)
+
+
+def _own_unless_same(
+    data: DataSet, network: Network, own: ModelLoss, batches: list[Examples], logits_apart: bool
+) -> LossComparison:
+    """Choose between two losses that both work: the module's, unless it has another shift or equals the task's."""
+    x, y = batches[0]
     if trial_passes.expects_other_shift(data, network, own, x, y):
         only_shifts = _agrees(network, own, x, y, tolerance=math.inf)
-        return LossComparison(warning="" if only_shifts else _shift_warning(own))
-    if all(_agrees(network, own, *batch, tolerance) for batch in batches):
+        warning = "dsgd trains on the task's loss, since the model's expects another shift; its further terms need "
+        return LossComparison(warning="" if only_shifts else warning + trial_passes.fitting_shift(own))
+    if all(_agrees(network, own, *batch, trial_passes.tolerance(network.module)) for batch in batches):
         return LossComparison()
-
-    logits_apart = not has_logits or (other_logits and data.targets != "positions")
     own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)
-    return LossComparison(takes_own=True, own=own, declares=any(problem_types))
+    return LossComparison(takes_own=True, own=own, declares=any(_problem_types(network.module, y)))
 
 
-def _batches(data: DataSet, network: Network, like: Tensor) -> list[Examples]:
-    """Return small mini-batches in which class weights, an `ignore_index` and the weights of padded texts show."""
+def _may_decode(data: DataSet, module: nn.Module) -> bool:
+    return label_parameter(module) == LABELS and data.targets == "positions"
+
+
+def _batches(data: DataSet, network: Network) -> list[Examples]:
+    """Return small mini-batches in which class weights and padding show, the most padded first."""
+    like = trial_passes.like_weights(network)
     batches = [trial_passes.trial_examples(data, network, like)]
     if data.targets == "classes":
         firsts = np.unique(data.train.y, return_index=True)[1][:MOST_CLASSES].tolist()
@@ -122,7 +126,7 @@ def _batches(data: DataSet, network: Network, like: Tensor) -> list[Examples]:
             firsts = firsts[counts > 0].tolist()
             if len(firsts) > 1:
                 batches.append(trial_passes.examples_at(split, [firsts[0], firsts[-1]], like))
-    return batches
+    return sorted(batches, key=lambda batch: float((batch[1] != IGNORED).float().mean()))
 
 
 def _fitting_outputs(network: Network, x: Tensor, y: Tensor) -> Tensor | None:
@@ -183,19 +187,31 @@ def _broadcasts(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: T
         return False
     labels = y.new_zeros(y.shape)
     labels[0] = 1
-    losses = [trial_passes.loss_nearby(network, own, x, some) for some in (labels, labels.flip(0))]
+    return _same_loss(network, own, x, labels, labels.flip(0))
+
+
+def _is_penalty(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
+    """Return True for a scalar that is the same for other labels, such as the penalty of (logits, penalty)."""
+    other = (y == 0).to(y.dtype).where(y != IGNORED, y)
+    return own.loss_anywhere and _same_loss(network, own, x, y, other)
+
+
+def _same_loss(network: Network, own: ModelLoss, x: Tensor, y: Tensor, other: Tensor) -> bool:
+    losses = [trial_passes.loss_nearby(network, own, x, labels) for labels in (y, other)]
     return math.isclose(*losses, rel_tol=trial_passes.ORDER_OF_SUMS)
 
 
-def _reads_labels(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
-    """Return False for a scalar that is the same for other labels, such as the penalty of (logits, penalty)."""
-    other = (y == 0).to(y.dtype).where(y != IGNORED, y)
-    losses = [trial_passes.loss_nearby(network, own, x, some) for some in (y, other)]
-    return not math.isclose(*losses, rel_tol=trial_passes.ORDER_OF_SUMS)
+def _is_guessed_loss(data: DataSet, module: nn.Module, loss: Tensor, outputs: Tensor, y: Tensor) -> bool:
+    """Return True if Hugging Face, without a `problem_type`, takes soft labels or numbers for multi-label classes."""
+    problem_types = _problem_types(module, y)
+    if not problem_types or any(problem_types) or data.criterion == BINARY:
+        return False
+    return math.isclose(binary_cross_entropy(outputs, y).mean(), loss, rel_tol=trial_passes.tolerance(module))
 
 
-def _problem_types(module: nn.Module) -> list[str | None]:
-    configs = [getattr(layer, "config", None) for layer in module.modules()]
+def _problem_types(module: nn.Module, y: Tensor) -> list[str | None]:
+    """Return the `problem_type` of each layer of Hugging Face. It matters only for labels that are floats."""
+    configs = [getattr(layer, "config", None) for layer in module.modules() if y.is_floating_point()]
     return [config.problem_type for config in configs if config is not None and hasattr(config, "problem_type")]
 
 
@@ -210,17 +226,22 @@ def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: f
     with torch.enable_grad(), torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda _: x.new_empty(0)):
         try:
             with trial_passes.nearby(network, x) as module:
-                loss, _ = own.returned(network.call, module, x, y)
+                own_loss, _ = own.returned(network.call, module, x, y)
             with trial_passes.nearby(network, x) as module:
                 outputs = own.without_labels(network.call, module, x)
-                scored = own.predicted(y) if own.shifted else y
-                each = network.criterion_of(network.call.layout(outputs.detach(), len(x)).to(x.dtype), scored)
+                tasks_loss = _tasks_loss(network, outputs.detach(), x, own.predicted(y) if own.shifted else y)
         except KnobError:
             return False
+    same_value = math.isclose(tasks_loss, own_loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
+    same_terms = _forks(own_loss) == _forks(outputs)
+    return same_value and same_terms
+
+
+def _tasks_loss(network: Network, outputs: Tensor, x: Tensor, y: Tensor) -> Tensor:
+    each = network.criterion_of(network.call.layout(outputs, len(x)).to(x.dtype), y)
     if network.by_token:
-        each = each * token_weights(network.tokens_in(scored))
-    same = math.isclose(each.mean(), loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
-    return same and _forks(loss) == _forks(outputs)
+        each = each * token_weights(network.tokens_in(y))
+    return each.mean()
 
 
 def _forks(result: Tensor) -> int:
@@ -233,14 +254,3 @@ def _forks(result: Tensor) -> int:
         waiting += {*inputs} - seen
         seen.update(inputs)
     return forks
-
-
-def _shift_warning(own: ModelLoss) -> str:
-    """Say how to train on the auxiliary loss of a module that expects its labels with another shift."""
-    if own.shifted:
-        change = f"rename the model's parameter `{LABELS}` to `{TARGETS}`"
-    elif own.parameter == TARGETS:
-        change = f"rename the model's parameter `{TARGETS}` to `{LABELS}`"
-    else:
-        change = "give the reader the input tokens with labels='next_token'"
-    return f"dsgd trains on the task's loss, since the model's expects another shift; for its further terms, {change}"

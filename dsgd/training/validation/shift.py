@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dsgd.data import Arrays, HuggingFace
@@ -16,7 +15,7 @@ from dsgd.training.settings.task_defaults import is_text
 from dsgd.training.task import Task, brings_examples, data_sources
 from dsgd.training.validation.loss_choice import chosen_loss
 from dsgd.training.validation.module_check import proposed_for
-from dsgd.training.validation.trial_passes import expects_other_shift, share_of_inputs, trial_examples
+from dsgd.training.validation.trial_passes import like_weights, share_of_inputs, shifts_labels, trial_examples
 
 if TYPE_CHECKING:
     from torch import nn
@@ -75,16 +74,12 @@ def has_causal_head(module: nn.Module) -> bool:
 
 def _shifts_labels(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
     """True if the module takes `labels`, and its own loss shifts them, as Hugging Face's does."""
-    import torch
-
     if label_parameter(module) != LABELS:
         return False
     network = proposed_for(run, data, module, real, OfModel())
     assert network.model_loss is not None
-    leaf = module.get_parameter(network.layout.names[0])
-    x, y = trial_examples(data, network, leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32)))
-    as_given = replace(network.model_loss, causal=False, shifted=False)
-    return expects_other_shift(replace(data, shifted=True), network, as_given, x, y)
+    x, y = trial_examples(data, network, like_weights(network))
+    return bool(shifts_labels(network, network.model_loss, x, y))
 
 
 def _remedy(source: DataSource) -> str:

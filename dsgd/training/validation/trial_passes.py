@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.data.conversion.token_labels import input_called, input_names, input_tokens
 from dsgd.data.representatives import seeded_sample
 from dsgd.ensemble.kernels.arguments import MASK, naming_failures
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, losses_of
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
 from dsgd.errors import KnobError, bad_value
+from dsgd.training.recipe.losses import OfModel
 from dsgd.training.settings.task_defaults import text_file_of
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ def model_loss_of(run: Run, data: DataSet, module: nn.Module) -> ModelLoss:
     own = ModelLoss(shapes, data.train.y.shape[1:], data.targets, parameter=label_parameter(module) or LABELS)
     own = replace(own, padding=data.padding_label, loss_anywhere=own.parameter == TARGETS)
     if not data.shifted:
-        return replace(own, causal=_follow_inputs(data, 0))
+        return replace(own, causal=share_of_inputs(data, ahead=0) == 1)
     if own.parameter == LABELS:
         return replace(own, causal=True, shifted=True)
     lacks_last = not data.arguments and bool((data.train.inspected_labels[:, -1] == IGNORED).all())
@@ -61,8 +63,6 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     """
     if (own := network.model_loss) is None:
         return network
-    import torch
-
     x, y = trial_examples(data, network, like)
     loss, logits = returned(network, own, x, y)
     examples = y.shape[:-1] if data.targets == "soft" else y.shape
@@ -72,10 +72,11 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         # Only this loss shows that the outputs are logits, and neither probabilities nor a regression's numbers.
         binary = losses_of(BINARY, "numbers", logits.float(), y).mean()
         predicts = own.predicts or math.isclose(float(binary), float(loss), rel_tol=tolerance(network.module))
-    if logits is not None and predicts and data.targets == "positions":
-        own = _with_shift(own, loss, logits, y)
-    elif own.causal and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
-        own = _behind_prompt(own, torch.from_numpy(data.train.inspected_labels))
+    if own.shifted and logits is not None and logits.dim() == 3 and logits.shape[1] > y.shape[1]:
+        _warn_of_first_token(data)
+    # An autoencoder has the input tokens as labels too. It predicts the first one, as a model with a prompt does.
+    if own.causal and not own.shifted and logits is not None and shifts_labels(network, own, x, y) is False:
+        own = replace(own, causal=False)
     del logits
     by_token = _weighs_tokens(network, own, loss, x, y)
     if by_token is None and run.micro_batch_size:
@@ -83,6 +84,14 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
         raise bad_value("micro_batch_size", run.micro_batch_size, wanted)
     known = replace(own, predicts=predicts, together=batch_size if by_token is None else 0)
     return replace(network, model_loss=known, by_token=network.by_token if by_token is None else by_token)
+
+
+def like_weights(network: Network) -> Tensor:
+    """Return an empty tensor on the module's device, in the type of its weights and of at least 32 bits."""
+    import torch
+
+    leaf = network.module.get_parameter(network.layout.names[0])
+    return leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32))
 
 
 def trial_examples(data: DataSet, network: Network, like: Tensor) -> tuple[Tensor, Tensor]:
@@ -96,17 +105,12 @@ def trial_examples(data: DataSet, network: Network, like: Tensor) -> tuple[Tenso
     return examples_at(data.train, [order[0], order[len(order) // 2], order[-1]], like)
 
 
-def _follow_inputs(data: DataSet, ahead: int) -> bool:
-    """True if every counted label is the input token so many positions ahead."""
-    return share_of_inputs(data, ahead) == 1
-
-
 def share_of_inputs(data: DataSet, ahead: int) -> float:
     """Return the fraction of the counted labels that are the input token so many positions ahead."""
     if data.targets != "positions" or data.label_shape:
         return 0.0
     rows = seeded_sample(len(data.train), LOOKED_AT)
-    x, y = input_tokens(data, rows), data.train.y[rows]
+    x, y = input_tokens(data, data.train.x[rows]), data.train.y[rows]
     if x.shape != y.shape:
         return 0.0
     labels = y[:, : y.shape[1] - ahead]
@@ -114,22 +118,20 @@ def share_of_inputs(data: DataSet, ahead: int) -> float:
     return float(same.mean()) if same.size else 1.0
 
 
-def input_tokens(data: DataSet, rows: np.ndarray) -> np.ndarray:
-    """Return the tokens of some training examples, without their other inputs."""
-    x = data.train.x[rows]
-    if not data.arguments:
-        return x
-    return _argument(data, x, "input_ids" if "input_ids" in _names(data) else data.arguments[0].name)
-
-
 def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
-    """Return True if the labels are the next tokens, and the module's own loss would shift them twice or not at all.
+    """Return True if the labels are the next tokens, and the module's own loss would shift them twice or not at all."""
+    are_next_tokens = data.shifted or (not own.causal and share_of_inputs(data, 1) > 0.5)
+    should_shift = own.shifted
+    return are_next_tokens and shifts_labels(network, own, x, y) not in (should_shift, None)
+
+
+def shifts_labels(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool | None:
+    """Return True if the module's own loss shifts its labels, False if it does not, and None if that does not show.
 
     A module that shifts its labels never reads the first one. That holds whatever else its loss contains.
     """
-    are_next_tokens = data.shifted or (not own.causal and share_of_inputs(data, 1) > 0.5)
-    if not are_next_tokens or y.shape[1] < 2:
-        return False
+    if y.shape[1] < 2:
+        return None
     as_given = replace(own, causal=False, shifted=False)
     loss = loss_nearby(network, as_given, x, y)
     rounding = ORDER_OF_SUMS * abs(loss)
@@ -138,7 +140,7 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
         return abs(loss_nearby(network, as_given, x, labels) - loss) > least
 
     if changes_loss(y, rounding):  # a loss that does not repeat tells nothing
-        return False
+        return None
 
     def reads_label(position: int, least: float = rounding) -> bool:
         # In a long text, one other token may change the mean loss by less than rounding does.
@@ -149,72 +151,51 @@ def expects_other_shift(data: DataSet, network: Network, own: ModelLoss, x: Tens
                 return True
         return False
 
-    if own.shifted:
-        return reads_label(0)
-    # The loss of a small head hardly depends on any label.
-    return not reads_label(0) and reads_label(1, 4 * rounding)
+    if reads_label(0):
+        return False
+    return reads_label(1, 4 * rounding) or None  # the loss of a small head hardly depends on any label
 
 
 def check_shift(run: Run, data: DataSet, network: Network) -> None:
     """Raise KnobError if the module's own loss would shift the next tokens twice or not at all."""
-    import torch
-
     own = network.model_loss
     if own is None or data.targets != "positions":
         return
-    leaf = network.module.get_parameter(network.layout.names[0])
-    like = leaf.new_empty(0, dtype=torch.promote_types(leaf.dtype, torch.float32))
-    x, y = trial_examples(data, network, like)
+    x, y = trial_examples(data, network, like_weights(network))
     if not expects_other_shift(data, network, own, x, y):
         return
     # A module that puts tokens before the text rightly reads the first label. It has more logits than labels.
     _, logits = returned(network, own, x, y)
     if own.shifted and logits is not None and logits.shape[:-1] != y.shape:
         return
+    fault = "rewards copying the input tokens" if own.shifted else "shifts labels that are shifted already"
+    wanted = fitting_shift(own) + "; or leave loss out" * isinstance(run.loss, OfModel)
+    error = KnobError("loss", f"got of_model, which {fault}; expected {wanted}")
     # Without logits it may have such a prompt too, and runs on the user's own rows of tokens must keep working.
     if own.shifted and logits is None and not text_file_of(run.task):
-        warnings.warn(str(_shift_error(own)), stacklevel=2)
-        return
-    raise _shift_error(own)
+        warnings.warn(str(error), stacklevel=2)
+    else:
+        raise error
 
 
-def _shift_error(own: ModelLoss) -> KnobError:
+def fitting_shift(own: ModelLoss) -> str:
+    """Say what a module needs whose loss expects its labels with another shift."""
     if own.shifted:
-        wanted = f"a model that shifts its labels, or takes the next tokens as `{TARGETS}`"
-        return KnobError("loss", f"got of_model, whose loss rewards copying the input tokens; expected {wanted}")
-    wanted = "the input tokens with labels='next_token' in the reader; or leave loss out"
+        return f"a model that shifts its `{LABELS}`, or takes the next tokens as `{TARGETS}`"
     if own.parameter == TARGETS:
-        wanted = f"a model that takes `{TARGETS}` as they are; rename the parameter `{LABELS}` if it shifts them"
-    return KnobError("loss", f"got of_model, which shifts labels that are shifted already; expected {wanted}")
+        return f"a model that takes `{TARGETS}` as they are; rename the parameter `{LABELS}` if it shifts them"
+    return "the input tokens with labels='next_token' in the reader"
 
 
-def _with_shift(own: ModelLoss, loss: Tensor, logits: Tensor, y: Tensor) -> ModelLoss:
-    """Return `own` without a shift, if the labels are the input tokens and the loss is their cross-entropy."""
-
-    def gap(labels: Tensor) -> float:
-        each, counts = losses_of("cross_entropy", "positions", logits.float(), labels), (labels != IGNORED).sum(dim=1)
-        means = (each * counts).sum() / counts.sum().clamp(min=1), each.mean()
-        return min(abs(float(mean - loss)) for mean in means)
-
-    def fits(labels: Tensor) -> bool:
-        return gap(labels) < min(SAME * abs(float(loss)), gap(own.predicted(y)) / 10)
-
-    # A module that restores its input, such as an encoder with a decoder, has the input tokens as labels too.
-    return replace(own, causal=False) if own.causal and not own.shifted and fits(y) else own
-
-
-def _behind_prompt(own: ModelLoss, y: Tensor) -> ModelLoss:
-    """Return the loss of a module that puts learnt tokens before a text, and so also predicts the text's first one."""
-    if not own.shifted:
-        return replace(own, causal=False)
-    if (y[:, 0] != IGNORED).any():
+def _warn_of_first_token(data: DataSet) -> None:
+    """Warn that a module which puts learnt tokens before a text does not get the text's first token as a label."""
+    if (data.train.inspected_labels[:, 0] != IGNORED).any():
         warnings.warn(
             "loss: got of_model, and a model that puts tokens before each text; its own loss counts the text's first "
             "token too, which labels='next_token' leaves out: to count it, give the input tokens as labels and say "
             "labels='tokens'",
             stacklevel=2,
         )
-    return own
 
 
 def _weighs_tokens(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y: Tensor) -> bool | None:
@@ -242,11 +223,11 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
     """
     of_hugging_face = type(network.module).__module__.startswith(("transformers.", "peft."))
     splits = [part for part in (data.train, data.test, data.validation) if part is not None]
-    allowed = data.trims and MASK in _names(data) and all(part.in_memory for part in splits)
+    allowed = data.trims and MASK in input_names(data) and all(part.in_memory for part in splits)
     if not (allowed and of_hugging_face) or run.compile:
         return network
-    masks = [_argument(data, part.x, MASK) for part in splits]
-    if masks[0].ndim != 2 or any(name.startswith("decoder_") for name in _names(data)):
+    masks = [input_called(data, part.x, MASK) for part in splits]
+    if masks[0].ndim != 2 or any(name.startswith("decoder_") for name in input_names(data)):
         return network
     lengths = [mask.shape[1] - (mask[:, ::-1] != 0).argmax(axis=1) for mask in masks]
     for part, mask, ends in zip(splits, masks, lengths, strict=True):
@@ -263,18 +244,8 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
         found, wanted = found[:, 0], wanted[:, 0]
     elif data.targets == "positions":
         wanted = wanted[:, : found.shape[1]]
-    same = found.shape == wanted.shape and (found - wanted).norm() <= tolerance(network.module) * wanted.norm()
+    same = found.shape == wanted.shape and are_close(network.module, found, wanted)
     return trimming.unfused("each mini-batch is trimmed to its longest text") if same else network
-
-
-def _names(data: DataSet) -> list[str]:
-    return [argument.name for argument in data.arguments]
-
-
-def _argument(data: DataSet, x: np.ndarray, name: str) -> np.ndarray:
-    """Return one of the several inputs that stand side by side in the rows of x."""
-    place, sizes = _names(data).index(name), [math.prod(argument.shape) for argument in data.arguments]
-    return x[:, sum(sizes[:place]) : sum(sizes[: place + 1])].reshape(len(x), *data.arguments[place].shape)
 
 
 def examples_at(split: Examples, chosen: list[int], like: Tensor) -> tuple[Tensor, Tensor]:
@@ -287,6 +258,10 @@ def examples_at(split: Examples, chosen: list[int], like: Tensor) -> tuple[Tenso
 
 def tolerance(module: nn.Module) -> float:
     return SAME_IN_16_BITS if any(leaf.element_size() < 4 for leaf in module.parameters()) else SAME
+
+
+def are_close(module: nn.Module, found: Tensor, wanted: Tensor) -> bool:
+    return bool((found - wanted).norm() <= tolerance(module) * wanted.norm())
 
 
 def evaluated(network: Network, x: Tensor) -> Tensor:

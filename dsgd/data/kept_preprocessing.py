@@ -28,7 +28,7 @@ from dsgd.data.files.table_columns import read_column
 from dsgd.data.files.table_files import FileColumns
 from dsgd.data.files.table_rows import table_inputs
 from dsgd.data.preprocessing import Preprocessing, preprocessing_of
-from dsgd.data.representatives import source_of
+from dsgd.data.representatives import layers_of
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 
@@ -287,9 +287,8 @@ def _with_characters(data: DataSet, saved: list[str]) -> DataSet:
 
 def _with_vocabulary(data: DataSet, source: DataSource, saved: int) -> DataSet:
     """Give a file of tokens the saved size of the vocabulary, if its tokens fit and the task states no size."""
-    while source_of(source) is not None:
-        source = source_of(source)
-    is_stated = isinstance(source, Text) and source.vocabulary is not None
+    reader = layers_of(source)[-1]
+    is_stated = isinstance(reader, Text) and reader.vocabulary is not None
     if is_stated or not 0 < data.description.encoding.vocabulary < saved:
         return data
     return _with_encoding(replace(data, classes=saved), vocabulary=saved)

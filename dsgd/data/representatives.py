@@ -54,6 +54,12 @@ def source_of(data: object) -> Any:
     return declared(_OrderTraits, data).source
 
 
+def layers_of(data: object) -> list[Any]:
+    """List a data set and those that it wraps, from the outside in. The last is its reader."""
+    source = source_of(data)
+    return [data] if source is None else [data, *layers_of(source)]
+
+
 def order_of(data: object) -> Order:
     """Return the order of a data set without loading it. That of a user's class or subclass is unknown."""
     if not type(data).__module__.startswith("dsgd."):

@@ -95,6 +95,15 @@ def test_a_model_that_shifts_scores_all_but_the_last_position_of_a_window(tmp_pa
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(result.model()(x, x)["loss"].item(), rel=1e-5)
 
 
+@pytest.mark.parametrize("penalty", [0, 0.1])
+def test_the_accuracy_of_an_autoencoder_is_that_of_the_same_token(penalty):
+    data = TensorDataset(ROWS, ROWS)
+    task = from_torch(data, data, labels="positions")
+    result = dsgd.train(task=task, model=models.NotShifting(penalty=penalty), **SHORT)
+    right = result.model().logits(ROWS).argmax(dim=-1) == ROWS
+    assert result.history[-1]["test_accuracy_mean_model"] == pytest.approx(right.float().mean().item())
+
+
 def test_labels_that_a_model_with_an_auxiliary_loss_would_shift_twice_or_never_are_refused(tmp_path):
     with pytest.raises(KnobError, match=r"^loss: .*shifted already; expected .*labels='next_token'"):
         dsgd.train(task=pairs(), model=models.Shifting(penalty=0.1), loss="of_model", **SHORT)

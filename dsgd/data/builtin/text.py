@@ -26,7 +26,7 @@ from dsgd.data.builtin.text_files import read_windows
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, dtype_name
 from dsgd.data.changes import versions_of
 from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import Order, source_of
+from dsgd.data.representatives import Order, layers_of
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 
@@ -185,9 +185,8 @@ def reads_tokens(source: object) -> bool:
 
 def is_of_python(source: object) -> bool:
     """Return True for data that are made of a text that comes with Python, and changes with its version."""
-    while (inner := source_of(source)) is not None:
-        source = inner
-    return isinstance(source, Text) and source.file is None and source.domain not in WHERE_INSTALLED
+    reader = layers_of(source)[-1]
+    return isinstance(reader, Text) and reader.file is None and reader.domain not in WHERE_INSTALLED
 
 
 def _prepare_file(text: Text) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.data import Arrays, HuggingFace
 from dsgd.data.conversion.token_labels import SAME_TOKENS, SHIFTED_UNASKED, copies_tokens
-from dsgd.data.representatives import source_of
+from dsgd.data.representatives import layers_of
 from dsgd.ensemble.kernels.model_loss import LABELS, label_parameter
 from dsgd.errors import KnobError
 from dsgd.models.model import is_users
@@ -84,11 +84,9 @@ def _shifts_labels(run: Run, data: DataSet, module: nn.Module, real: RealModule 
 
 def _remedy(source: DataSource) -> str:
     """Say how the kind of the labels is set for this form of data."""
-    key, reader = "task", source
-    while source_of(reader) is not None:
-        key, reader = f"{key}.source", source_of(reader)
+    *wrappers, reader = layers_of(source)
     if isinstance(reader, Arrays | HuggingFace):
-        return f"{key}.labels=next_token"
+        return f"task.{'source.' * len(wrappers)}labels=next_token"
     if brings_examples(reader):  # a command spells it as its setting
         return "labels='next_token' in the reader"
     as_task = """task={"name": (train, test), "reader": {"labels": "next_token"}}"""

@@ -33,7 +33,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 
 KEPT = "preprocessing of the saved run"  # the note of data whose own preprocessing gives other examples
-REFIT = "or set pretraining.refit=true to fit the preprocessing to these data, as for a model with new layers"
+REFIT = "or set pretraining.refit=true to fit the preprocessing to these data, which suits only a model with new layers"
 FORMS = {
     "table": "a table",
     "libsvm": "a LIBSVM file",

@@ -68,7 +68,7 @@ def test_tokens_are_read_as_they_were_written(name, content, token_dtype, tokens
         ("large.bin", bare(LARGE, "<u4"), "task.token_dtype=uint32"),
         ("mostly_narrow.bin", bare(MOSTLY_NARROW, "<u4"), "task.token_dtype=uint32"),
         ("small.bin", bare(SMALL, "<i4"), "task.token_dtype=uint32"),
-        ("int64.bin", bare(LARGE, "<i8"), "task.token_dtype=uint32"),
+        ("int64.bin", bare(LARGE, "<i8"), "task.token_dtype=int64"),
         ("odd.bin", bare(SMALL, "u1"), "201 bytes.*another task.token_dtype"),
         ("empty.bin", b"", "0 bytes"),
         ("cut.bin", shard(20240520, GPT_2, "<u2")[:-100], "1,326 bytes; expected 1,426.*201 tokens of uint16"),

@@ -145,10 +145,10 @@ def test_the_vocabulary_is_that_of_the_whole_files_unless_it_is_stated():
 @pytest.mark.parametrize(
     ("token", "parameters", "message"),
     [
-        (32, {"vocabulary": 32}, "^vocabulary: got 32; expected more than 32, which is a token in .*a.npy"),
+        (32, {"vocabulary": 32}, "^vocabulary: got 32; expected more than 32, the largest token"),
         (40, {"vocabulary": 32, "train_size": 2}, "^vocabulary: .*more than 40"),
         (-1, {}, "^file: .*the token -1"),
-        (2**24 + 1, {}, "^file: .*float32"),
+        (2**24 + 1, {}, "^file: .*16777217.*task.token_dtype"),
     ],
 )
 def test_a_token_that_does_not_fit_is_named(token, parameters, message):

@@ -17,7 +17,7 @@ import numpy as np
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, Integers, open_tokens
 from dsgd.data.changes import HashedFile, Versions
 from dsgd.data.columns import Array
-from dsgd.data.conversion.values import check_ids
+from dsgd.data.conversion.values import EXACT
 from dsgd.data.described import Description
 from dsgd.data.encoding import Encoding
 from dsgd.data.examples import DataSet, Examples
@@ -199,20 +199,20 @@ def _vocabulary(text: Text, spans: Iterable[_Span], splits: Iterable[Examples]) 
         arrays = (split.x, split.y) if text.vocabulary and text.train_size else (span.tokens,)
         for array in arrays:
             for part in _in_parts(array):
-                largest = max(largest, _largest_valid_token(part, span, text.vocabulary))
+                largest = max(largest, _largest_id(part, span))
+    if text.vocabulary and largest >= text.vocabulary:
+        raise bad_value("vocabulary", text.vocabulary, f"more than {largest}, the largest token")
     return text.vocabulary or 1 + largest
 
 
-def _largest_valid_token(tokens: Array, span: _Span, vocabulary: int | None) -> int:
-    path = span.file.path
-    if tokens.dtype.kind != "u" and tokens.min() < 0:
-        wanted = "ids from 0, and the task.token_dtype in which the file was written"
-        raise KnobError(span.key, f"got {path} with the token {int(tokens.min())}; expected {wanted}")
-    largest = tokens.max()
-    check_ids(largest, span.key)
-    if vocabulary and int(largest) >= vocabulary:
-        raise bad_value("vocabulary", vocabulary, f"more than {int(largest)}, which is a token in {path}")
-    return int(largest)
+def _largest_id(tokens: Array, span: _Span) -> int:
+    smallest = 0 if tokens.dtype.kind == "u" else int(tokens.min())
+    largest = int(tokens.max())
+    if smallest < 0 or largest >= EXACT:
+        given = f"{span.file.path} with the token {smallest if smallest < 0 else largest}"
+        wanted = f"ids from 0 to {EXACT - 1:,}, and the task.token_dtype in which the file was written"
+        raise KnobError(span.key, f"got {given}; expected {wanted}")
+    return largest
 
 
 def _open_files(paths: dict[str, Path], token_dtype: str | None) -> tuple[list[_Span], str]:

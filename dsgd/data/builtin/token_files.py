@@ -86,7 +86,8 @@ def _open_bare(key: str, path: Path, token_dtype: str | None) -> Integers:
     tokens = np.memmap(path, dtype, "r")
     if token_dtype is None and _may_be_wider(tokens[:INSPECTED_VALUES]):
         got = f"{path}, in which every second number is 0 or tiny, as in tokens of 32 or 64 bits"
-        wanted = "the type in which it was written, such as task.token_dtype=uint32, int64 or uint16"
+        likely = "uint32" if tokens[2:INSPECTED_VALUES:4].any() else "int64"
+        wanted = f"the type in which it was written: probably task.token_dtype={likely}, or uint16 if it is so"
         raise KnobError(key, f"got {got}; expected {wanted}")
     return tokens
 

@@ -148,7 +148,7 @@ def test_a_model_that_returns_only_a_loss_of_unshifted_labels_does_not_learn_to_
 
     with pytest.raises(KnobError, match="copying the input tokens"):
         dsgd.train(task=text_task(tmp_path), model=OnlyLoss(), **SHORT)
-    with pytest.warns(UserWarning, match="copying the input tokens"):
+    with pytest.raises(KnobError, match="copying the input tokens"):
         dsgd.train(task=from_torch(ROWS, ROWS, labels="next_token"), model=OnlyLoss(), **SHORT)
 
 

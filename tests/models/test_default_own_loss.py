@@ -175,6 +175,17 @@ def test_padded_targets_have_the_modules_mean_over_tokens(monkeypatch, padding, 
     assert last["perplexity_mean_model"] == pytest.approx(bigram_loss(result.model(), (IDS, y)).exp().item(), rel=1e-5)
 
 
+@pytest.mark.slow
+def test_a_pad_token_that_the_loss_ignores_is_in_no_score():
+    y = (1 + IDS.flip(1) % 6).masked_fill(torch.arange(5) > torch.arange(len(IDS))[:, None] % 3, 0)
+    rows = [*zip(IDS, y, strict=True)]
+    result = dsgd.train(run_of(Bigram(0), rows, metrics=["accuracy", "perplexity"]))
+    logits, loss = result.model()(IDS, y)
+    right = (logits.argmax(dim=-1) == y)[y > 0].float().mean()
+    found = [result.history[-1][f"{name}_mean_model"] for name in ("test_loss", "perplexity", "test_accuracy")]
+    assert found == pytest.approx([loss.item(), loss.exp().item(), right.item()], rel=1e-5)
+
+
 def test_several_negative_labels_are_no_padding():
     rows = padded_rows(-1)[:2] + padded_rows(-2)[2:]
     with pytest.raises(InputError, match=r"example 2: .*any one negative number"):

@@ -78,6 +78,8 @@ class ModelLoss:
         """Return the label that the logits of each position predict. A module that shifts has none for the last."""
         from torch.nn.functional import pad
 
+        if self.padding >= 0:
+            y = y.where(y != self.padding, IGNORED)
         if not self.causal:
             return y
         return pad(y[..., :-1] if self.shifted else y[..., 1:], (0, 1), value=IGNORED)
@@ -109,7 +111,7 @@ class ModelLoss:
             labels = pad(y[:, :-1], (1, 0), value=IGNORED) if self.shifted else labels
             # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
             counts, second = (self.predicted(y) != IGNORED).any(), torch.arange(y.shape[1], device=y.device) == 1
-            labels = labels.where(counts | ~second, 0)
+            labels = labels.where(counts | ~second, 1 if self.padding == 0 else 0)
             if self.padding != IGNORED:
                 labels = labels.where(labels != IGNORED, self.padding)
         if self.number_shape is not None:

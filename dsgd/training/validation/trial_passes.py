@@ -19,7 +19,6 @@ from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
 from dsgd.errors import KnobError, bad_value
 from dsgd.training.recipe.losses import OfModel
-from dsgd.training.settings.task_defaults import text_file_of
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -78,12 +77,24 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     if own.causal and not own.shifted and logits is not None and shifts_labels(network, own, x, y) is False:
         own = replace(own, causal=False)
     del logits
+    if predicts and data.targets == "positions":
+        own = _with_pad_token(data, network, own, x, y)
     by_token = _weighs_tokens(network, own, loss, x, y)
     if by_token is None and run.micro_batch_size:
         wanted = "0, or a named loss=: the model's own loss of a mini-batch is not the mean of those of its parts"
         raise bad_value("micro_batch_size", run.micro_batch_size, wanted)
     known = replace(own, predicts=predicts, together=batch_size if by_token is None else 0)
     return replace(network, model_loss=known, by_token=network.by_token if by_token is None else by_token)
+
+
+def _with_pad_token(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> ModelLoss:
+    """Return `own` with the label that ends most rows as its padding, if the module's loss ignores that label."""
+    labels, counts = np.unique(data.train.inspected_labels[:, -1], return_counts=True)
+    last = int(labels[counts.argmax()])
+    if last < 0:
+        return own
+    loss, _ = returned(network, own, x, y.new_full(y.shape, last))
+    return replace(own, padding=last) if loss.isnan() else own  # NaN is the mean over no token
 
 
 def like_weights(network: Network) -> Tensor:
@@ -170,12 +181,9 @@ def check_shift(run: Run, data: DataSet, network: Network) -> None:
         return
     fault = "rewards copying the input tokens" if own.shifted else "shifts labels that are shifted already"
     wanted = fitting_shift(own) + "; or leave loss out" * isinstance(run.loss, OfModel)
-    error = KnobError("loss", f"got of_model, which {fault}; expected {wanted}")
-    # Without logits it may have such a prompt too, and runs on the user's own rows of tokens must keep working.
-    if own.shifted and logits is None and not text_file_of(run.task):
-        warnings.warn(str(error), stacklevel=2)
-    else:
-        raise error
+    if own.shifted and logits is None:
+        wanted += "; if it puts tokens before the text, give the input tokens as labels with labels='tokens'"
+    raise KnobError("loss", f"got of_model, which {fault}; expected {wanted}")
 
 
 def fitting_shift(own: ModelLoss) -> str:

@@ -53,6 +53,12 @@ class Perplexity:
             )
         for k, other in enumerate(self.others):
             found = other.load()
+            if (
+                found.description.classes != data.description.classes
+                and data.description.encoding.reader == "characters"
+            ):
+                wanted = "the task's: give the task's file as `file`, and the other text as `test_file`"
+                raise KnobError(f"others[{k}]", f"got a text with other characters; expected {wanted}")
             # Open classes are a lower bound each; the module's vocabulary has to hold them.
             words = max(widest_of(module), data.classes) if data.open_classes else 0
             known = found.classes == data.classes or found.classes <= words

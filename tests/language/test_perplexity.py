@@ -118,3 +118,16 @@ def test_the_test_loss_stays_the_runs_and_comes_from_the_same_pass(monkeypatch):
 def test_only_stored_runs_with_another_perplexity_have_a_fault(settings, was_wrong):
     run = dsgd.Run(**{"task": texts(NEXT), "model": Plain(), "metrics": ["token_loss"]} | SHORT | settings)
     assert any(fault.concerns(run) for fault in FAULTS if fault.correction == PLAIN_PERPLEXITY) == was_wrong
+
+
+def test_another_text_must_have_the_characters_of_the_task(tmp_path):
+    task, other = models.text_task(tmp_path), tmp_path / "other.txt"
+    other.write_text("the ring " * 20)
+    run = dsgd.Run(task=task, model={"name": "gpt", "width": 4, "depth": 1}, n=2, batch_size=2, steps=1)
+    with pytest.raises(ValueError, match=r"others\[0\]: got a text with other characters.*`test_file`"):
+        dsgd.train(run, metrics=[{"name": "perplexity", "others": [task | {"file": other}]}])
+    beside = dsgd.train(run, metrics=[{"name": "perplexity", "others": [task | {"test_file": other}]}])
+    test = run.with_settings(task=task | {"test_file": other}).task.data.load().test
+    logits = beside.model()(torch.tensor(test.x))
+    wanted = cross_entropy(logits.mT, torch.tensor(test.y)).exp().item()
+    assert beside.history[-1]["perplexity_of_0_mean_model"] == pytest.approx(wanted, rel=1e-5)

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 EXAMPLES_AT_ONCE, ROWS_AT_ONCE = 2048, 32  # limits for activations; each block of rows is read only a few times
 PIXELS_AT_ONCE, LEAST_IMAGES = 2**17, 256  # with convolutions: small activations, and parts for many workers
 OUTPUTS_AT_ONCE = 2**24  # of a language model; 2,048 positions of GPT-2 would take 0.4 GB, and their loss twice that
+LEAST_IN_A_MEAN = 256  # examples of a pass; a fixed number, since the mean of such a loss depends on it
 MANY_PREDICTIONS = 10**8  # of one measurement; even a small model then takes many seconds
 LISTED_EXAMPLES = 5000  # with `each_example`; enough for their variance, and the log stays small
 
@@ -169,6 +170,8 @@ def _means(
         # That is one number for a pass. Where it stands for the second score, other weights need single examples.
         is_reweighed = own is None and weights is not None and not network.model_loss.predicts
         examples = network.model_loss.together or (1 if is_reweighed else examples)
+        if network.model_loss.is_mean:
+            examples = max(examples, LEAST_IN_A_MEAN)
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     both = [None if one is None else one.to(params.matrix) for one in (own, weights)]
     distinct = params.matrix[:1] if _is_one_model(network, params) else params.matrix

@@ -135,10 +135,70 @@ def test_mixup_needs_an_equal_or_a_named_loss():
 
 
 def test_a_loss_that_fails_on_the_labels_is_refused_unless_another_is_named():
-    with pytest.raises(KnobError, match=r"Head, whose own loss fails on the labels .*name a loss="):
+    with pytest.raises(KnobError, match=r"Head, whose own loss fails on the labels .*named loss="):
         dsgd.train(run_of(Head(binary)))
     named = dsgd.train(run_of(Head(binary), loss="cross_entropy"))
     torch.testing.assert_close(named.params, dsgd.train(run_of(Head(plain))).params)
+
+
+class Returns(Head):
+    """With labels it returns `result_of(module, outputs, labels)`."""
+
+    def forward(self, x, labels=None):
+        outputs, result = super().forward(x, labels)
+        return outputs if labels is None else result
+
+
+@pytest.mark.parametrize(
+    ("result_of", "words"),
+    [
+        (lambda module, z, y: penalised(module, z, y) if module.training else z, "is missing"),
+        (lambda module, z, y: {"fit": plain(module, z, y), "penalty": z.std()}, "is missing"),
+        (lambda module, z, y: z - 0.3 * nn.functional.one_hot(y, 6), "is missing"),
+        (lambda module, z, y: (z, module.weight[y].square().mean()), "leaves out some parameters"),
+    ],
+)
+@pytest.mark.slow
+def test_labels_that_give_no_whole_loss_are_not_withheld_silently(result_of, words):
+    with pytest.raises(KnobError, match=f"^loss: got Returns, whose own loss {words}.*named loss="):
+        dsgd.train(run_of(Returns(result_of)))
+
+
+class Conditional(Head):
+    def forward(self, x, labels):
+        return super().forward(x + labels[:, None])[0]
+
+
+@pytest.mark.parametrize(
+    ("model", "rows"),
+    [
+        (Returns(lambda module, z, y: z), CLASSES),
+        (Returns(lambda module, z, y: (z, (z.argmax(dim=1) == y).float().mean())), CLASSES),
+        (Conditional(None), [({"x": x, "labels": x[0]}, y) for x, y in CLASSES]),
+        (Conditional(None), [(x, x[0], y) for x, y in CLASSES]),
+    ],
+)
+@pytest.mark.slow
+def test_labels_for_another_purpose_leave_the_tasks_loss(model, rows):
+    result = dsgd.train(run_of(model, rows))
+    torch.testing.assert_close(result.params, dsgd.train(run_of(model, rows, loss="cross_entropy")).params)
+
+
+@pytest.mark.parametrize("batch_size", [1, 4])
+@pytest.mark.parametrize("scaled", [torch.clone, torch.log])
+@pytest.mark.slow
+def test_one_output_is_neither_broadcast_nor_taken_for_the_loss(scaled, batch_size):
+    model, y = Head(lambda module, z, y: (z[:, 0] - scaled(y)).abs().mean(), 1), X[:, 0].abs() + 0.1
+    result = dsgd.train(run_of(model, [*zip(X, y, strict=True)]), batch_size=batch_size)
+    wanted = result.model()(X, y)[1].item()
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)
+
+
+def test_a_mean_with_class_weights_is_evaluated_in_large_passes():
+    model = Head(lambda module, z, y: cross_entropy(z, y, weight=torch.arange(1.0, 7)))
+    result = dsgd.train(run_of(model))
+    wanted = result.model()(X, torch.arange(12) % 6)[1].item()
+    assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)
 
 
 class Bigram(nn.Embedding):

@@ -62,7 +62,7 @@ class LossComparison:
         warning: Why the run leaves out the module's loss, for the user; else empty.
         takes_own: The run trains on the module's loss.
         only_own: The task's loss cannot be computed for this module.
-        failure: The error of the module's loss, if the run should train on that loss.
+        failure: What is wrong with the module's loss, if the run should train on that loss.
         own: The way to hand the labels to the module, if one works.
         decodes: The logits of each position depend on the labels, as those of a decoder do.
         declares: A `problem_type` of Hugging Face names the loss of these labels.

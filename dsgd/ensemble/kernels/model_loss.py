@@ -39,6 +39,7 @@ class ModelLoss:
         shifted: The data hold these labels shifted already, so they are shifted back.
         predicts: The module also returns logits, of which there is an accuracy.
         together: The examples of a measurement's pass, if the loss is no mean over examples or tokens; else 0.
+        is_mean: The loss stays the same if every example is repeated, so a measurement may take larger passes.
         parameter: The parameter of `forward` that takes the labels.
         drops_last: The last position has no label and stays out of the pass, since not every module ignores -100.
         for_perplexity: The score of the logits is their plain cross-entropy, in place of their accuracy.
@@ -56,6 +57,7 @@ class ModelLoss:
     shifted: bool = False
     predicts: bool = False
     together: int = 0
+    is_mean: bool = False
     parameter: str = LABELS
     drops_last: bool = False
     for_perplexity: bool = False
@@ -103,31 +105,13 @@ class ModelLoss:
     def returned(self, call: Call, module: Callable[..., Any], x: Tensor, y: Tensor) -> tuple[Tensor, Tensor | None]:
         """Return the module's loss () on inputs x (B, ...) with labels y (B, ...), and its logits if it has some."""
         import torch
-        from torch.nn.functional import pad
 
-        ordered, named = call.unpacked(x[:, :-1] if self.drops_last else x)
-        labels, counts = y.clone(), None
-        if self.targets == "positions":
-            labels = pad(y[:, :-1], (1, 0), value=IGNORED) if self.shifted else labels
-            # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
-            counts, second = (self.predicted(y) != IGNORED).any(), torch.arange(y.shape[1], device=y.device) == 1
-            labels = labels.where(counts | ~second, 1 if self.padding == 0 else 0)
-            if self.padding != IGNORED:
-                labels = labels.where(labels != IGNORED, self.padding)
-        if self.number_shape is not None:
-            labels = labels.reshape(len(y), *self.number_shape)
-        if self.as_floats:
-            labels = labels.to(x.dtype)
-        if self.drops_last:
-            labels = labels[:, :-1].contiguous()
-        shape = call.layout.label_shape
-        named[self.parameter] = labels.reshape(len(y), *shape) if len(shape) > 1 else labels
-        returned = module(*ordered, **(trimmed(named) if call.trims else named))
-        loss, logits = _loss_and_logits(returned, self.loss_anywhere)
+        labels = self.given_labels(x, y)
+        loss, logits = _loss_and_logits(self.with_labels(call, module, x, labels), self.loss_anywhere)
         if loss is None:
             loss = self._loss_of_logits(logits, labels)
-        if counts is not None:
-            loss = loss * counts
+        if self.targets == "positions":
+            loss = loss * self._has_token(y)
         if self.logits_apart:
             logits = None if torch.is_grad_enabled() else self.without_labels(call, module, x)
         if logits is None:
@@ -137,6 +121,35 @@ class ModelLoss:
         if self.drops_last and logits.dim() == 3:
             logits = padded(logits, y.shape[1])
         return loss, call.layout(logits, len(x))
+
+    def given_labels(self, x: Tensor, y: Tensor) -> Tensor:
+        """Return the labels y of the inputs x in the form that the module takes."""
+        import torch
+        from torch.nn.functional import pad
+
+        labels = y.clone()
+        if self.targets == "positions":
+            labels = pad(y[:, :-1], (1, 0), value=IGNORED) if self.shifted else labels
+            # A mean over no token is NaN, and so are its gradients. Such a pass gets one label, and counts for nothing.
+            second = torch.arange(y.shape[1], device=y.device) == 1
+            labels = labels.where(self._has_token(y) | ~second, 1 if self.padding == 0 else 0)
+            if self.padding != IGNORED:
+                labels = labels.where(labels != IGNORED, self.padding)
+        if self.number_shape is not None:
+            labels = labels.reshape(len(y), *self.number_shape)
+        if self.as_floats:
+            labels = labels.to(x.dtype)
+        return labels[:, :-1].contiguous() if self.drops_last else labels
+
+    def _has_token(self, y: Tensor) -> Tensor:
+        return (self.predicted(y) != IGNORED).any()
+
+    def with_labels(self, call: Call, module: Callable[..., Any], x: Tensor, labels: Tensor) -> Any:
+        """Return the module's value for the inputs x and their `given_labels`, as it is."""
+        ordered, named = call.unpacked(x[:, :-1] if self.drops_last else x)
+        shape = call.layout.label_shape
+        named[self.parameter] = labels.reshape(len(x), *shape) if len(shape) > 1 else labels
+        return module(*ordered, **(trimmed(named) if call.trims else named))
 
     def without_labels(self, call: Call, module: Callable[..., Any], x: Tensor) -> Tensor:
         """Return the module's outputs, before the call's layout, for the inputs that it gets with its labels."""
@@ -184,9 +197,11 @@ def _loss_and_logits(returned: Any, anywhere: bool) -> tuple[Tensor | None, Tens
 
 def _scalar_first(items: Sequence[Any]) -> list[Any]:
     scalars = [item for item in items if _is_scalar(item)]
+    # One output for one example is a single number too, but has more axes.
+    scalars = [item for item in scalars if item.dim() == min(one.dim() for one in scalars)]
     if len(scalars) > 1:  # `naming_failures` adds the module's name
         raise ValueError(f"it returns {len(scalars)} scalars; return one, or a dict with the whole loss as 'loss'")
-    return scalars + [item for item in items if not _is_scalar(item)]
+    return scalars + [item for item in items if not scalars or item is not scalars[0]]
 
 
 def _is_scalar(item: Any) -> TypeGuard[Tensor]:

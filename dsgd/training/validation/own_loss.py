@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import product
@@ -13,6 +14,7 @@ import numpy as np
 
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels import proposed
+from dsgd.ensemble.kernels.arguments import naming_failures, outputs_in
 from dsgd.ensemble.kernels.check import LossComparison
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, binary_cross_entropy, token_weights
 from dsgd.ensemble.kernels.draws import drawing
@@ -22,6 +24,7 @@ from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.gradients.gradient import GradientTraits
+from dsgd.introspection.signatures import signature
 from dsgd.metrics import ClassAccuracy, Drift, GaussNewton, Uncertainty
 from dsgd.training.recipe.losses import OfModel, OfTask
 from dsgd.training.validation import trial_passes
@@ -29,6 +32,7 @@ from dsgd.training.validation.model_outputs import on_cpu_if_possible
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
+    from torch.autograd.graph import Node
 
     from dsgd.data import DataSet
     from dsgd.ensemble.kernels import Criterion, Network
@@ -38,6 +42,8 @@ if TYPE_CHECKING:
 
 MOST_CLASSES = 31  # of which an example is tried, in ten passes
 OTHER_PADDING = -1  # the `ignore_index` of nanoGPT and makemore
+MISSING = "is missing although it uses its labels: return one scalar, in training and in evaluation mode"
+PARTIAL = "leaves out some parameters, as a further term does: return the whole loss, or say loss='of_model' if it is"
 READ_OUTPUTS = (ClassAccuracy, Drift, GaussNewton, Uncertainty)  # metrics for which a loss is not enough
 
 
@@ -61,6 +67,8 @@ def compare_losses(
     """
     if not (may_have_own_loss(run, module) or _may_decode(data, module) or isinstance(run.loss, OfModel)):
         return LossComparison()
+    if _is_input(module, call) and not isinstance(run.loss, OfModel):
+        return LossComparison()
     unnamed = isinstance(run.loss, OfTask)
     network = replace(proposed(module, criterion, None, call, data.targets), real=real, by_token=data.by_token)
     batches = _batches(data, network)
@@ -75,11 +83,14 @@ def compare_losses(
         own = _working_form(data, network, usual, x, y)
         loss, logits = trial_passes.returned(network, own, x, y)
     except KnobError as error:
-        cause = str(error.__cause__ or "").partition("\n")[0]  # empty if the module runs, and returns no loss
-        keeps_tasks = not unnamed or (outputs is not None and data.targets == "soft")
-        return LossComparison(failure="" if keeps_tasks else cause)
+        if not unnamed or (outputs is not None and data.targets == "soft"):
+            return LossComparison()
+        if cause := str(error.__cause__ or "").partition("\n")[0]:
+            return LossComparison(failure=f"fails on the labels ({cause})")
+        # The module runs, and returns no loss.
+        return LossComparison(failure=MISSING if outputs is not None and _uses_labels(run, data, network, x, y) else "")
     form = run.checks.outputs or ModelOutputs()
-    lacks_logits = own == usual and own.parameter == LABELS and (form.single or form.item is not None)
+    lacks_logits = own == usual and own.parameter == LABELS and form.item is not None
     if outputs is None or (lacks_logits and not form.tokens):
         return LossComparison(takes_own=unnamed, only_own=unnamed, own=own)
 
@@ -90,6 +101,8 @@ def compare_losses(
         return LossComparison(takes_own=unnamed and not data.shifted, own=own, decodes=True)
     if not unnamed or _is_penalty(network, own, x, y) or _is_guessed_loss(data, module, loss, outputs, y):
         return LossComparison()
+    if own.loss_anywhere and (comparison := _unless_whole_loss(network, own, x, y)):
+        return comparison
     logits_apart = not has_logits or (other_logits and data.targets != "positions")
     return _own_unless_same(data, network, own, batches, logits_apart)
 
@@ -107,6 +120,42 @@ def _own_unless_same(
         return LossComparison()
     own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)
     return LossComparison(takes_own=True, own=own, declares=any(_problem_types(network.module, y)))
+
+
+def _is_input(module: nn.Module, call: Call) -> bool:
+    """Return True if the module's parameter for labels gets one of the examples' inputs, as a condition does."""
+    names = [argument.name for argument in call.arguments]
+    by_position = [*signature(module.forward).parameters][: names.count("")]
+    return label_parameter(module) in (*names, *by_position)
+
+
+def _uses_labels(run: Run, data: DataSet, network: Network, x: Tensor, y: Tensor) -> bool:
+    """Return True if labels change what the module returns in training mode, as a margin or a loss does."""
+    import torch
+
+    own, call = trial_passes.model_loss_of(run, data, network.module), network.call
+    try:
+        with trial_passes.nearby(network, x) as module, torch.no_grad():
+            outputs = own.without_labels(call, module, x)
+    except KnobError:  # the module check reports it
+        return False
+    try:
+        with trial_passes.nearby(network, x) as module, torch.no_grad():
+            labelled = outputs_in(own.with_labels(call, module, x, own.given_labels(x, y)), call.item)
+    except KnobError:
+        return True
+    return labelled.shape != outputs.shape or not trial_passes.are_close(network.module, labelled, outputs)
+
+
+def _unless_whole_loss(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> LossComparison | None:
+    """Return the verdict on a scalar beside the outputs that cannot be the whole loss; None if it can."""
+    with suppress(KnobError):
+        scalar, outputs = _graphs(network, own, x, y)
+        if not scalar.requires_grad:  # such as an accuracy
+            return LossComparison()
+        if _parameters(outputs) - _parameters(scalar):
+            return LossComparison(failure=PARTIAL)
+    return None
 
 
 def _may_decode(data: DataSet, module: nn.Module) -> bool:
@@ -185,9 +234,15 @@ def _broadcasts(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: T
     """Return True if the loss does not depend on which example has which label, as for outputs (B,) - labels (B, 1)."""
     if y.numel() != len(y) or not (data.targets == "numbers" or data.is_binary):
         return False
-    labels = y.new_zeros(y.shape)
-    labels[0] = 1
-    return _same_loss(network, own, x, labels, labels.flip(0))
+    # An absolute error shows the difference only if the outputs lie between the two labels.
+    pairs = [(1, 0)] if data.is_binary else [(1, 0), (1e2, 1e-2), (1e2, -1e2), (1e4, -1e4)]
+    for first, others in pairs:
+        labels = y.new_full(y.shape, others)
+        labels[0] = first
+        with suppress(KnobError):  # a likelihood may refuse such labels
+            if not _same_loss(network, own, x, labels, labels.flip(0)):
+                return False
+    return True
 
 
 def _is_penalty(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
@@ -197,8 +252,8 @@ def _is_penalty(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
 
 
 def _same_loss(network: Network, own: ModelLoss, x: Tensor, y: Tensor, other: Tensor) -> bool:
-    losses = [trial_passes.loss_nearby(network, own, x, labels) for labels in (y, other)]
-    return math.isclose(*losses, rel_tol=trial_passes.ORDER_OF_SUMS)
+    first, second = (trial_passes.loss_nearby(network, own, x, labels) for labels in (y, other))
+    return bool(np.isclose(first, second, rtol=trial_passes.ORDER_OF_SUMS, atol=0, equal_nan=True))
 
 
 def _is_guessed_loss(data: DataSet, module: nn.Module, loss: Tensor, outputs: Tensor, y: Tensor) -> bool:
@@ -220,21 +275,27 @@ def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: f
 
     No tolerance would notice a term that is tiny or zero so far. But every term is a fork in autograd's graph.
     """
+    try:
+        own_loss, outputs = _graphs(network, own, x, y)
+        with naming_failures(network.module, x):
+            tasks_loss = _tasks_loss(network, outputs.detach(), x, own.predicted(y) if own.shifted else y)
+    except KnobError:
+        return False
+    same_value = math.isclose(tasks_loss, own_loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
+    same_terms = _forks(own_loss) == _forks(outputs)
+    return same_value and same_terms
+
+
+def _graphs(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the module's loss, and its outputs without labels, in training mode and with autograd's graphs."""
     import torch
 
     # No backward pass follows, so the graphs keep no activations.
     with torch.enable_grad(), torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda _: x.new_empty(0)):
-        try:
-            with trial_passes.nearby(network, x) as module:
-                own_loss, _ = own.returned(network.call, module, x, y)
-            with trial_passes.nearby(network, x) as module:
-                outputs = own.without_labels(network.call, module, x)
-                tasks_loss = _tasks_loss(network, outputs.detach(), x, own.predicted(y) if own.shifted else y)
-        except KnobError:
-            return False
-    same_value = math.isclose(tasks_loss, own_loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
-    same_terms = _forks(own_loss) == _forks(outputs)
-    return same_value and same_terms
+        with trial_passes.nearby(network, x) as module:
+            loss, _ = own.returned(network.call, module, x, y)
+        with trial_passes.nearby(network, x) as module:
+            return loss, own.without_labels(network.call, module, x)
 
 
 def _tasks_loss(network: Network, outputs: Tensor, x: Tensor, y: Tensor) -> Tensor:
@@ -246,11 +307,21 @@ def _tasks_loss(network: Network, outputs: Tensor, x: Tensor, y: Tensor) -> Tens
 
 def _forks(result: Tensor) -> int:
     """Count how often two tensors that depend on the parameters were combined to compute the result."""
-    forks, seen = 0, {result.grad_fn}
+    return sum(max(0, len(inputs) - 1) for inputs in _nodes(result).values())
+
+
+def _parameters(result: Tensor) -> set[int]:
+    """Return the ids of the parameters on which the result depends."""
+    return {id(getattr(node, "variable", node)) for node, inputs in _nodes(result).items() if not inputs}
+
+
+def _nodes(result: Tensor) -> dict[Node, list[Node]]:
+    """Return the nodes of the result's graph, each with its inputs."""
+    nodes: dict[Node, list[Node]] = {}
     waiting = [result.grad_fn] if result.grad_fn else []
     while waiting:
-        inputs = [node for node, _ in waiting.pop().next_functions if node is not None]
-        forks += max(0, len(inputs) - 1)
-        waiting += {*inputs} - seen
-        seen.update(inputs)
-    return forks
+        node = waiting.pop()
+        if node not in nodes:
+            nodes[node] = [source for source, _ in node.next_functions if source is not None]
+            waiting += nodes[node]
+    return nodes

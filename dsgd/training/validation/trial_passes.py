@@ -83,7 +83,10 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
     if by_token is None and run.micro_batch_size:
         wanted = "0, or a named loss=: the model's own loss of a mini-batch is not the mean of those of its parts"
         raise bad_value("micro_batch_size", run.micro_batch_size, wanted)
-    known = replace(own, predicts=predicts, together=batch_size if by_token is None else 0)
+    known = replace(own, predicts=predicts)
+    if by_token is None:
+        is_mean = data.targets != "positions" and _is_mean(network, own, loss, x, y)  # a text is a large pass already
+        known = replace(known, together=batch_size, is_mean=is_mean)
     return replace(network, model_loss=known, by_token=network.by_token if by_token is None else by_token)
 
 
@@ -204,6 +207,14 @@ def _warn_of_first_token(data: DataSet) -> None:
             "labels='tokens'",
             stacklevel=2,
         )
+
+
+def _is_mean(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y: Tensor) -> bool:
+    """Return True for a loss that repeated examples leave as it is, such as a mean with class weights."""
+    import torch
+
+    repeated, _ = returned(network, own, torch.cat([x, x]), torch.cat([y, y]))
+    return math.isclose(repeated, loss, rel_tol=tolerance(network.module))
 
 
 def _weighs_tokens(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y: Tensor) -> bool | None:

@@ -153,6 +153,7 @@ class Returns(Head):
     ("result_of", "words"),
     [
         (lambda module, z, y: penalised(module, z, y) if module.training else z, "is missing"),
+        (lambda module, z, y: (z, penalised(module, z, y) if module.training else None), "is missing"),
         (lambda module, z, y: {"fit": plain(module, z, y), "penalty": z.std()}, "is missing"),
         (lambda module, z, y: z - 0.3 * nn.functional.one_hot(y, 6), "is missing"),
         (lambda module, z, y: (z, module.weight[y].square().mean()), "leaves out some parameters"),
@@ -189,7 +190,7 @@ def test_labels_for_another_purpose_leave_the_tasks_loss(model, rows):
 @pytest.mark.slow
 def test_one_output_is_neither_broadcast_nor_taken_for_the_loss(scaled, batch_size):
     model, y = Head(lambda module, z, y: (z[:, 0] - scaled(y)).abs().mean(), 1), X[:, 0].abs() + 0.1
-    result = dsgd.train(run_of(model, [*zip(X, y, strict=True)]), batch_size=batch_size)
+    result = dsgd.train(run_of(model, [*zip(X, y, strict=True)]), batch_size=batch_size, lr=1e-3)
     wanted = result.model()(X, y)[1].item()
     assert result.history[-1]["test_loss_mean_model"] == pytest.approx(wanted, rel=1e-5)
 

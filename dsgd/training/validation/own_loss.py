@@ -134,6 +134,9 @@ def _uses_labels(run: Run, data: DataSet, network: Network, x: Tensor, y: Tensor
     import torch
 
     own, call = trial_passes.model_loss_of(run, data, network.module), network.call
+    with suppress(KnobError), trial_passes.nearby(network, x) as module, torch.no_grad():
+        replace(own, loss_anywhere=True).returned(call, module, x, y)
+        return True  # it has a loss in this mode
     try:
         with trial_passes.nearby(network, x) as module, torch.no_grad():
             outputs = own.without_labels(call, module, x)

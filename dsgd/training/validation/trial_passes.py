@@ -91,13 +91,16 @@ def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, bat
 
 
 def _with_pad_token(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> ModelLoss:
-    """Return `own` with the label that ends most rows as its padding, if the module's loss ignores that label."""
+    """Return `own` with the label that ends most rows, or with 0, as its padding if the module's loss ignores it."""
     labels, counts = np.unique(data.train.inspected_labels[:, -1], return_counts=True)
     last = int(labels[counts.argmax()])
     if last < 0:
         return own
-    loss, _ = returned(network, own, x, y.new_full(y.shape, last))
-    return replace(own, padding=last) if loss.isnan() else own  # NaN is the mean over no token
+    for label in sorted({0, last}):
+        loss, _ = returned(network, own, x, y.new_full(y.shape, label))
+        if loss.isnan():  # the mean over no token
+            return replace(own, padding=label)
+    return own
 
 
 def like_weights(network: Network) -> Tensor:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from itertools import product
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -17,22 +14,20 @@ from dsgd.ensemble.kernels import proposed
 from dsgd.ensemble.kernels.arguments import naming_failures, outputs_in
 from dsgd.ensemble.kernels.check import LossComparison
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, binary_cross_entropy, token_weights
-from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.model_loss import LABELS, TARGETS, ModelLoss, label_parameter
+from dsgd.ensemble.kernels.model_loss import LABELS, ModelLoss, label_parameter
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.modules.real import RealModule
-from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.introspection.signatures import signature
 from dsgd.metrics import ClassAccuracy, Drift, GaussNewton, Uncertainty
 from dsgd.training.recipe.losses import OfModel, OfTask
 from dsgd.training.validation import trial_passes
-from dsgd.training.validation.model_outputs import on_cpu_if_possible
+from dsgd.training.validation.label_forms import same_loss, working_form
+from dsgd.training.validation.loss_graphs import count_forks, parameters_of, traced_passes
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
-    from torch.autograd.graph import Node
 
     from dsgd.data import DataSet
     from dsgd.ensemble.kernels import Criterion, Network
@@ -41,7 +36,6 @@ if TYPE_CHECKING:
     from dsgd.training.run import Run
 
 MOST_CLASSES = 31  # of which an example is tried, in ten passes
-OTHER_PADDING = -1  # the `ignore_index` of nanoGPT and makemore
 MISSING = "is missing although it uses its labels: return one scalar, in training and in evaluation mode"
 PARTIAL = "leaves out some parameters, as a further term does: return the whole loss, or say loss='of_model' if it is"
 READ_OUTPUTS = (ClassAccuracy, Drift, GaussNewton, Uncertainty)  # metrics for which a loss is not enough
@@ -65,39 +59,49 @@ def compare_losses(
 
     `criterion` and `call` are those of the run without the module's loss.
     """
-    if not (may_have_own_loss(run, module) or _may_decode(data, module) or isinstance(run.loss, OfModel)):
-        return LossComparison()
-    if _is_input(module, call) and not isinstance(run.loss, OfModel):
-        return LossComparison()
-    unnamed = isinstance(run.loss, OfTask)
+    if not isinstance(run.loss, OfModel):
+        may_get_labels = may_have_own_loss(run, module) or _may_decode(data, module)
+        if not may_get_labels or _is_input(module, call):
+            return LossComparison()
     network = replace(proposed(module, criterion, None, call, data.targets), real=real, by_token=data.by_token)
     batches = _batches(data, network)
     x, y = batches[0]
 
-    # Which of the two losses can be computed?
     outputs = None if isinstance(run.loss, OfModel) else _fitting_outputs(network, x, y)
     if outputs is not None and outputs.shape[-1] < data.outputs:
         return LossComparison()  # refused later; on a GPU, a label without an output would end the process
     try:
         usual = trial_passes.model_loss_of(run, data, module)
-        own = _working_form(data, network, usual, x, y)
-        loss, logits = trial_passes.returned(network, own, x, y)
+        own = working_form(data, network, usual, x, y)
     except KnobError as error:
-        if not unnamed or (outputs is not None and data.targets == "soft"):
-            return LossComparison()
-        if cause := str(error.__cause__ or "").partition("\n")[0]:
-            return LossComparison(failure=f"fails on the labels ({cause})")
-        # The module runs, and returns no loss.
-        return LossComparison(failure=MISSING if outputs is not None and _uses_labels(run, data, network, x, y) else "")
+        return LossComparison(failure=_failure(run, data, network, batches[0], error, outputs is not None))
     form = run.checks.outputs or ModelOutputs()
-    lacks_logits = own == usual and own.parameter == LABELS and form.item is not None
-    if outputs is None or (lacks_logits and not form.tokens):
+    lacks_logits = own == usual and own.parameter == LABELS and form.item is not None and not form.tokens
+    if outputs is None or lacks_logits:
+        unnamed = isinstance(run.loss, OfTask)
         return LossComparison(takes_own=unnamed, only_own=unnamed, own=own)
+    return _choose(run, data, network, own, batches, outputs)
 
-    # A decoder needs its labels, whatever the loss.
+
+def _failure(run: Run, data: DataSet, network: Network, batch: Examples, error: KnobError, has_outputs: bool) -> str:
+    """Say why a module gave no loss; nothing if the run may go on without it."""
+    if not isinstance(run.loss, OfTask) or (has_outputs and data.targets == "soft"):
+        return ""
+    if cause := str(error.__cause__ or "").partition("\n")[0]:
+        return f"fails on the labels ({cause})"
+    return MISSING if has_outputs and _uses_labels(run, data, network, *batch) else ""
+
+
+def _choose(
+    run: Run, data: DataSet, network: Network, own: ModelLoss, batches: list[Examples], outputs: Tensor
+) -> LossComparison:
+    """Choose for a module that returns a scalar for its labels, and `outputs` for the first batch without them."""
+    module, unnamed = network.module, isinstance(run.loss, OfTask)
+    x, y = batches[0]
+    loss, logits = trial_passes.returned(network, own, x, y)
     has_logits = logits is not None and logits.shape == outputs.shape
     other_logits = logits is not None and has_logits and not trial_passes.are_close(module, logits, outputs)
-    if other_logits and _may_decode(data, module):
+    if other_logits and _may_decode(data, module):  # a decoder needs its labels, whatever the loss
         return LossComparison(takes_own=unnamed and not data.shifted, own=own, decodes=True)
     if not unnamed or _is_penalty(network, own, x, y) or _is_guessed_loss(data, module, loss, outputs, y):
         return LossComparison()
@@ -153,10 +157,10 @@ def _uses_labels(run: Run, data: DataSet, network: Network, x: Tensor, y: Tensor
 def _unless_whole_loss(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> LossComparison | None:
     """Return the verdict on a scalar beside the outputs that cannot be the whole loss; None if it can."""
     with suppress(KnobError):
-        scalar, outputs = _graphs(network, own, x, y)
+        scalar, outputs = traced_passes(network, own, x, y)
         if not scalar.requires_grad:  # such as an accuracy
             return LossComparison()
-        if _parameters(outputs) - _parameters(scalar):
+        if parameters_of(outputs) - parameters_of(scalar):
             return LossComparison(failure=PARTIAL)
     return None
 
@@ -191,72 +195,10 @@ def _fitting_outputs(network: Network, x: Tensor, y: Tensor) -> Tensor | None:
     return outputs if (outputs.shape[:-1] if per_class else outputs.shape) == y.shape else None
 
 
-def _working_form(data: DataSet, network: Network, usual: ModelLoss, x: Tensor, y: Tensor) -> ModelLoss:
-    """Return the first form of the labels for which the module returns a loss. Else raise the usual form's error."""
-    import torch
-
-    if x.is_cuda and usual.parameter == TARGETS and (y[..., :-1] if usual.drops_last else y).eq(IGNORED).any():
-        # A padding that the module does not ignore would end the CUDA context.
-        unpadded = partial(usual.returned, network.call, y=y.cpu().clamp(min=0))
-        with drawing(0, x.device), torch.no_grad():
-            module, x = on_cpu_if_possible(unpadded, network.module, x)
-        if not x.is_cuda:
-            network, y = replace(network, module=module, real=RealModule(module)), y.cpu()
-
-    errors, broadcasting = [], []
-    for own in _forms(data, usual, x.is_cuda):
-        try:
-            with filtered_warnings("error", "Using a target size"):
-                trial_passes.returned(network, own, x, y)
-        except KnobError as error:
-            errors.append(error)
-            continue
-        if not _broadcasts(data, network, own, x, y):
-            return own
-        broadcasting.append(own)
-    if broadcasting:  # or the outputs hardly depend on the inputs
-        return broadcasting[0]
-    raise errors[0 if usual.loss_anywhere else 1]  # that of the usual labels, with the loss anywhere
-
-
-def _forms(data: DataSet, usual: ModelLoss, on_gpu: bool) -> Iterator[ModelLoss]:
-    """Yield the forms in which the user's own loop may hand over the labels that the readers have made uniform."""
-    paddings = [usual.padding]
-    if data.targets == "positions" and not on_gpu:
-        paddings += [IGNORED, OTHER_PADDING]
-    shapes: list[tuple[int, ...] | None] = [None]
-    if data.targets != "positions" and math.prod(usual.labels) == 1:
-        shapes.append(() if usual.labels else (1,))
-    floats = [False, data.targets == "classes" and data.is_binary]
-    choices = product(paddings, floats, shapes, [usual.loss_anywhere, True])
-    for padding, as_floats, shape, anywhere in dict.fromkeys(choices):
-        yield replace(usual, padding=padding, as_floats=as_floats, number_shape=shape, loss_anywhere=anywhere)
-
-
-def _broadcasts(data: DataSet, network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
-    """Return True if the loss does not depend on which example has which label, as for outputs (B,) - labels (B, 1)."""
-    if y.numel() != len(y) or not (data.targets == "numbers" or data.is_binary):
-        return False
-    # An absolute error shows the difference only if the outputs lie between the two labels.
-    pairs = [(1, 0)] if data.is_binary else [(1, 0), (1e2, 1e-2), (1e2, -1e2), (1e4, -1e4)]
-    for first, others in pairs:
-        labels = y.new_full(y.shape, others)
-        labels[0] = first
-        with suppress(KnobError):  # a likelihood may refuse such labels
-            if not _same_loss(network, own, x, labels, labels.flip(0)):
-                return False
-    return True
-
-
 def _is_penalty(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> bool:
     """Return True for a scalar that is the same for other labels, such as the penalty of (logits, penalty)."""
     other = (y == 0).to(y.dtype).where(y != IGNORED, y)
-    return own.loss_anywhere and _same_loss(network, own, x, y, other)
-
-
-def _same_loss(network: Network, own: ModelLoss, x: Tensor, y: Tensor, other: Tensor) -> bool:
-    first, second = (trial_passes.loss_nearby(network, own, x, labels) for labels in (y, other))
-    return bool(np.isclose(first, second, rtol=trial_passes.ORDER_OF_SUMS, atol=0, equal_nan=True))
+    return own.loss_anywhere and same_loss(network, own, x, y, other)
 
 
 def _is_guessed_loss(data: DataSet, module: nn.Module, loss: Tensor, outputs: Tensor, y: Tensor) -> bool:
@@ -279,26 +221,14 @@ def _agrees(network: Network, own: ModelLoss, x: Tensor, y: Tensor, tolerance: f
     No tolerance would notice a term that is tiny or zero so far. But every term is a fork in autograd's graph.
     """
     try:
-        own_loss, outputs = _graphs(network, own, x, y)
+        own_loss, outputs = traced_passes(network, own, x, y)
         with naming_failures(network.module, x):
             tasks_loss = _tasks_loss(network, outputs.detach(), x, own.predicted(y) if own.shifted else y)
     except KnobError:
         return False
     same_value = math.isclose(tasks_loss, own_loss.detach(), rel_tol=tolerance, abs_tol=1e-6)
-    same_terms = _forks(own_loss) == _forks(outputs)
+    same_terms = count_forks(own_loss) == count_forks(outputs)
     return same_value and same_terms
-
-
-def _graphs(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
-    """Return the module's loss, and its outputs without labels, in training mode and with autograd's graphs."""
-    import torch
-
-    # No backward pass follows, so the graphs keep no activations.
-    with torch.enable_grad(), torch.autograd.graph.saved_tensors_hooks(lambda _: None, lambda _: x.new_empty(0)):
-        with trial_passes.nearby(network, x) as module:
-            loss, _ = own.returned(network.call, module, x, y)
-        with trial_passes.nearby(network, x) as module:
-            return loss, own.without_labels(network.call, module, x)
 
 
 def _tasks_loss(network: Network, outputs: Tensor, x: Tensor, y: Tensor) -> Tensor:
@@ -306,25 +236,3 @@ def _tasks_loss(network: Network, outputs: Tensor, x: Tensor, y: Tensor) -> Tens
     if network.by_token:
         each = each * token_weights(network.tokens_in(y))
     return each.mean()
-
-
-def _forks(result: Tensor) -> int:
-    """Count how often two tensors that depend on the parameters were combined to compute the result."""
-    return sum(max(0, len(inputs) - 1) for inputs in _nodes(result).values())
-
-
-def _parameters(result: Tensor) -> set[int]:
-    """Return the ids of the parameters on which the result depends."""
-    return {id(getattr(node, "variable", node)) for node, inputs in _nodes(result).items() if not inputs}
-
-
-def _nodes(result: Tensor) -> dict[Node, list[Node]]:
-    """Return the nodes of the result's graph, each with its inputs."""
-    nodes: dict[Node, list[Node]] = {}
-    waiting = [result.grad_fn] if result.grad_fn else []
-    while waiting:
-        node = waiting.pop()
-        if node not in nodes:
-            nodes[node] = [source for source, _ in node.next_functions if source is not None]
-            waiting += nodes[node]
-    return nodes

@@ -189,7 +189,7 @@ MISTAKES = {  # a text of the message, with the fields of FILE and further words
     "which fails .*, or data with": {"layers": "nn.Linear(4, 1)", "loss": "nn.MSELoss()"},
     "a class at each position": {"layers": "nn.Linear(4, 20), nn.Unflatten(1, (4, 5))", "data": "(x, ids.float())"},
     "for tokens": {"layers": "nn.Embedding(5, 5)", "data": "[*ids]"},
-    "a model can copy": {"layers": "nn.Embedding(5, 5)", "data": "(ids, ids)"},
+    "may learn to copy": {"layers": "nn.Embedding(5, 5)", "data": "(ids, ids)"},
     "keep only the examples of one epoch": {"data": "DataLoader(TensorDataset(x, classes), 8, sampler=Drawn())"},
     "pads texts": {"layers": EMBEDS, "data": "[(row[: 2 + y], y) for row, y in zip(ids, classes)]"},
 }

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import numpy as np
 
@@ -25,9 +25,6 @@ from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version
 from topologies.formats.texts import encoding_of
-
-if TYPE_CHECKING:
-    from dsgd.data.builtin.text import Text
 
 PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".zst", ".zip")
 CHUNK = 2**22  # characters or tokens that are read at once
@@ -110,8 +107,8 @@ class _Span:
 
 
 @lru_cache(maxsize=2)
-def read_windows(text: Text, versions: Versions) -> DataSet:
-    """Open the windows of a task with a `file`. The test windows and a small training set are read into memory.
+def read_windows(text: Any, versions: Versions) -> DataSet:
+    """Open the windows of a `Text` with a `file`. The test windows and a small training set are read into memory.
 
     The `versions` of the files keep a changed file from being taken out of the cache.
 
@@ -191,7 +188,7 @@ def largest_token(split: Examples) -> int:
     return int(max(part.max() for array in (split.x, split.y) for part in _in_parts(array)))
 
 
-def _vocabulary(text: Text, spans: Iterable[_Span], splits: Iterable[Examples]) -> int:
+def _vocabulary(text: Any, spans: Iterable[_Span], splits: Iterable[Examples]) -> int:
     """Return the size of the vocabulary of token files. Raise KnobError for a token that does not fit it."""
     largest = 0
     for span, split in zip(spans, splits, strict=True):

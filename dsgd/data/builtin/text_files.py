@@ -199,7 +199,7 @@ def _vocabulary(text: Any, spans: Iterable[_Span], splits: Iterable[Examples]) -
                 largest = max(largest, _largest_id(part, span))
     if text.vocabulary and largest >= text.vocabulary:
         raise bad_value("vocabulary", text.vocabulary, f"more than {largest}, the largest token")
-    return text.vocabulary or 1 + largest
+    return int(text.vocabulary or 1 + largest)
 
 
 def _largest_id(tokens: Array, span: _Span) -> int:

@@ -170,7 +170,18 @@ class Text:
             FileNotFoundError: Python lacks the sources of its library, or the bible is not installed.
             ValueError: There are fewer windows than asked for, or a file has another format.
         """
-        return read_windows(self, versions_of(self)) if reads_file(self) else _load(self)
+        if self.file is None:
+            return _load(self)
+        return read_windows(
+            versions_of(self),
+            file=self.file,
+            test_file=self.test_file,
+            context=self.context,
+            train_size=self.train_size,
+            test_size=self.test_size,
+            token_dtype=self.token_dtype,
+            vocabulary=self.vocabulary,
+        )
 
 
 def reads_file(source: object) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import chain, repeat
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, cast
@@ -107,7 +108,17 @@ class _Span:
 
 
 @lru_cache(maxsize=2)
-def read_windows(text: Any, versions: Versions) -> DataSet:
+def read_windows(
+    versions: Versions,
+    *,
+    file: str,
+    test_file: str | None,
+    context: int,
+    train_size: int | None,
+    test_size: int,
+    token_dtype: str | None,
+    vocabulary: int | None,
+) -> DataSet:
     """Open the windows of a `Text` with a `file`. The test windows and a small training set are read into memory.
 
     The `versions` of the files keep a changed file from being taken out of the cache.
@@ -116,13 +127,13 @@ def read_windows(text: Any, versions: Versions) -> DataSet:
         KnobError: A file is missing, has another format or a token outside the vocabulary, or is too short for one
             window of each split.
     """
-    paths = {"file": Path(str(text.file))}
-    if text.test_file is not None:
-        paths["test_file"] = Path(text.test_file)
-    files, characters = _open_files(paths, text.token_dtype)
-    spans = _split(files, text.context, "characters" if characters else "tokens")
-    train = spans[0].examples(text.context, text.train_size)
-    test = spans[1].examples(text.context, text.test_size).loaded()
+    paths = {"file": Path(file)}
+    if test_file is not None:
+        paths["test_file"] = Path(test_file)
+    files, characters = _open_files(paths, token_dtype)
+    spans = _split(files, context, "characters" if characters else "tokens")
+    train = spans[0].examples(context, train_size)
+    test = spans[1].examples(context, test_size).loaded()
     if train.x.size <= LOADED_TOKENS:
         train = train.loaded()
 
@@ -131,15 +142,19 @@ def read_windows(text: Any, versions: Versions) -> DataSet:
         notes = [f"{vocabulary:,} characters"]
         encoding = Encoding("characters")
     else:
-        vocabulary = _vocabulary(text, spans, (train, test))
+        # With both sizes stated, only the windows count, so that a sample of a huge file is quick to open.
+        counted: list[tuple[Array, ...]] = [(span.tokens,) for span in spans]
+        if vocabulary and train_size:
+            counted = [(split.x, split.y) for split in (train, test)]
+        vocabulary = _vocabulary(vocabulary, spans, counted)
         notes = [f"tokens below {vocabulary:,}"]
         encoding = Encoding(vocabulary=vocabulary)
     for name, split, span in zip(("training", "test"), (train, test), spans, strict=True):
-        if len(split) < (total := span.count_windows(text.context)):
+        if len(split) < (total := span.count_windows(context)):
             notes.append(f"{len(split):,} of the file's {total:,} {name} windows")
 
-    digest = hashlib.sha256(f"{len(train), len(test)} {text.context} {characters}".encode())
-    if text.train_size is None and len(train) > HASHED_WINDOWS:
+    digest = hashlib.sha256(f"{len(train), len(test)} {context} {characters}".encode())
+    if train_size is None and len(train) > HASHED_WINDOWS:
         _hash_tokens(digest, spans[0].tokens)
     else:
         _hash_windows(digest, train)
@@ -156,9 +171,9 @@ def read_windows(text: Any, versions: Versions) -> DataSet:
         shifted=True,
         open_classes=True,
     )
-    if text.test_file is not None and paths["file"].samefile(text.test_file):
+    if test_file is not None and paths["file"].samefile(test_file):
         wanted = "another file, or no test_file to test on the last tenth; to test on the training text, give a copy"
-        return data.with_doubts(f"task.test_file: got {text.test_file}, which is the training file; expected {wanted}")
+        return data.with_doubts(f"task.test_file: got {test_file}, which is the training file; expected {wanted}")
     return data
 
 
@@ -188,18 +203,16 @@ def largest_token(split: Examples) -> int:
     return int(max(part.max() for array in (split.x, split.y) for part in _in_parts(array)))
 
 
-def _vocabulary(text: Any, spans: Iterable[_Span], splits: Iterable[Examples]) -> int:
-    """Return the size of the vocabulary of token files. Raise KnobError for a token that does not fit it."""
+def _vocabulary(stated: int | None, spans: Iterable[_Span], counted: Iterable[Iterable[Array]]) -> int:
+    """Return the size of the vocabulary of each span's `counted` tokens. Raise KnobError for one that does not fit."""
     largest = 0
-    for span, split in zip(spans, splits, strict=True):
-        # With both sizes stated, only the windows count, so that a sample of a huge file is quick to open.
-        arrays = (split.x, split.y) if text.vocabulary and text.train_size else (span.tokens,)
-        for array in arrays:
-            for part in _in_parts(array):
-                largest = max(largest, _largest_id(part, span))
-    if text.vocabulary and largest >= text.vocabulary:
-        raise bad_value("vocabulary", text.vocabulary, f"more than {largest}, the largest token")
-    return int(text.vocabulary or 1 + largest)
+    with ThreadPoolExecutor(usable_cores()) as threads:
+        for span, arrays in zip(spans, counted, strict=True):
+            parts = chain.from_iterable(map(_in_parts, arrays))
+            largest = max(largest, *threads.map(_largest_id, parts, repeat(span), buffersize=2 * usable_cores()))
+    if stated and largest >= stated:
+        raise bad_value("vocabulary", stated, f"more than {largest}, the largest token")
+    return int(stated or 1 + largest)
 
 
 def _largest_id(tokens: Array, span: _Span) -> int:

@@ -51,10 +51,9 @@ def clipped_sum(batch: Batch, p: Params, max_norm: float, sizes: Sequence[int]) 
     if batch.shared:
         x, y = x.expand(p.rows, *x.shape), y.expand(p.rows, *y.shape)
     if any(sizes) and network.free.vmap_examples is not False:
-        # vmap warns when it loops over one operation of a user's module or loss. `by_loop` would loop over all.
-        may_warn = network.real or callable(network.criterion)
+        # vmap warns when it loops over one operation of a module or loss. `by_loop` would loop over all.
         try:
-            with filtered_warnings("ignore", "There is a performance drop") if may_warn else nullcontext():
+            with filtered_warnings("ignore", "There is a performance drop"):
                 if network.way in ("stacked", "captured") and chain_of(network.module):
                     return by_layers(network, p, x, y, max_norm, sizes)
                 if network.free.vmap_examples is None:

@@ -235,9 +235,10 @@ class Snapshot:
         dsgd's own modules are as in training. Any other is in evaluation mode, with the mean model's buffers.
         """
         network = self.network
-        ours = network.way in ("in_turn", "vmapped") and type(network.module).__module__.startswith("dsgd.")
-        if ours or network.way in DETERMINISTIC:
+        if network.way in DETERMINISTIC:
             return self.for_float64(network)
+        if network.way in ("in_turn", "vmapped") and type(network.module).__module__.startswith("dsgd."):
+            return self.for_float64(replace(network, derives=True))
         judged = self.judged()
         return self.for_float64(judged.network).around(network.layout, judged.mean.matrix[0].double())
 

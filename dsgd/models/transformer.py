@@ -1,7 +1,7 @@
 """Transformer language models that predict the token after a window of tokens, or after each of them.
 
 Source: Vaswani et al. 2017, arXiv 1706.03762, with the normalisation before each part and GELU as in GPT-2 (Radford et
-al. 2019). Attention is written out, since torch's fused kernel has no second derivative for curvature.
+al. 2019). A long causal context takes torch's fused attention, which keeps no matrix of scores in memory.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 MOST_BLOCKS = 1000
 GPT_DEVIATION = 0.02
-QUERIES_AT_ONCE = 128  # of a causal model
+LONG_CONTEXT = 128  # tokens
 
 
 @dataclass(frozen=True)
@@ -83,7 +83,7 @@ def _module_class() -> type[nn.Module]:
     """Return the module's class. A function creates it, because naming the model must not import torch."""
     import torch
     from torch import nn
-    from torch.nn.functional import gelu
+    from torch.nn.functional import gelu, scaled_dot_product_attention
 
     class Block(nn.Module):
         def __init__(self, width: int, heads: int, causal: bool) -> None:
@@ -103,18 +103,14 @@ def _module_class() -> type[nn.Module]:
             return x + self.down(gelu(self.up(self.norm2(x))))
 
         def _attend(self, query: Tensor, key: Tensor, value: Tensor) -> Tensor:
-            """Average the values for each query. The queries are those of the keys' last positions."""
-            queries, keys = query.shape[2], key.shape[2]
-            if self.causal and queries > QUERIES_AT_ONCE:
-                # The earlier queries need no later keys, so a long context takes half the time and less memory.
-                half = queries // 2
-                seen = keys - queries + half
-                earlier = self._attend(query[:, :, :half], key[:, :, :seen], value[:, :, :seen])
-                return torch.cat([earlier, self._attend(query[:, :, half:], key, value)], dim=2)
+            """Average the values for each query."""
+            context = key.shape[2]
+            if self.causal and context > LONG_CONTEXT:
+                return scaled_dot_product_attention(query, key, value, is_causal=True)
             scores = query @ key.mT / math.sqrt(key.shape[-1])
             if self.causal:
-                mask = torch.full((queries, keys), -math.inf, dtype=scores.dtype, device=scores.device)
-                scores = scores + mask.triu(1 + keys - queries)
+                mask = torch.full((context, context), -math.inf, dtype=scores.dtype, device=scores.device)
+                scores = scores + mask.triu(1)
             return scores.softmax(dim=-1) @ value
 
         def _parted(self, x: Tensor) -> Tensor:

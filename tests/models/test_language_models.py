@@ -3,12 +3,13 @@
 import pytest
 import torch
 from torch.func import functional_call, grad, vmap
-from torch.nn.functional import cross_entropy, scaled_dot_product_attention
+from torch.nn.functional import cross_entropy
 
+import dsgd
 from dsgd.ensemble.kernels import way_of
 from dsgd.ensemble.objective import Batch, network
 from dsgd.ensemble.params import Params
-from dsgd.models import Gpt, NeuralLm, Transformer
+from dsgd.models import Gpt, NeuralLm, Transformer, transformer
 
 CONTEXT, CLASSES = 6, 11
 CASES = [NeuralLm(5, 7), Transformer(8, 1, 2), Transformer(8, 3, 4)]
@@ -124,9 +125,34 @@ def test_impossible_knobs_and_inputs_are_refused():
             spec.build((1, 8, 8), 10)
 
 
-def test_a_long_causal_context_has_the_attention_of_torch():
-    block = Gpt(4, 1, 2).build((301,), CLASSES).blocks[0]
-    inputs = torch.randn(3, 2, 2, 301, 2, dtype=torch.float64, requires_grad=True)
-    found, wanted = block._attend(*inputs), scaled_dot_product_attention(*inputs, is_causal=True)
-    torch.testing.assert_close(found, wanted)
-    torch.testing.assert_close(*(torch.autograd.grad(one.square().sum(), inputs) for one in (found, wanted)))
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"fusion": "always"},
+        {"gradient": {"name": "dp_sgd", "noise_multiplier": 1.0}, "task.partition": "shards"},
+        {"metrics": [{"name": "equivalence", "probe_size": 2, "pairs": 2}]},
+        {"metrics": [{"name": name, "examples": 2} for name in ("curvature", "gauss_newton", "gradient_noise")]},
+    ],
+    ids=["fused_replicas", "per_example", "equivalence", "second_derivatives"],
+)
+def test_the_attention_of_a_long_context_gives_the_numbers_of_the_written_one(settings, monkeypatch, recwarn):
+    task = {"name": "text", "labels": "each", "context": CONTEXT, "train_size": 16, "test_size": 4}
+    run = dsgd.Run(task=task, model=Gpt(4, 1, 2), n=2, topology="path", batch_size=2, steps=2, dtype="float64")
+    run = run.with_settings(algorithm="combine_then_adapt", **settings)
+
+    def numbers():
+        row = dsgd.train(run).history[-1]
+        return {name: value for name, value in row.items() if isinstance(value, float) and "seconds" not in name}
+
+    written = numbers()
+    monkeypatch.setattr(transformer, "LONG_CONTEXT", CONTEXT - 1)
+    assert numbers() == pytest.approx(written, rel=1e-3, abs=1e-12, nan_ok=True)
+    assert not [one for one in recwarn if "performance drop" in str(one.message)]
+
+
+def test_a_long_context_keeps_no_matrix_of_scores():
+    context, kept = 2 * transformer.LONG_CONTEXT, []
+    module = Gpt(4, 1, 2).build((context,), CLASSES)
+    with torch.autograd.graph.saved_tensors_hooks(lambda one: kept.append(one.numel()), lambda _: None):
+        module(torch.zeros(1, context))
+    assert max(kept) <= 16 * context  # the hidden layer

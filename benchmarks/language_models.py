@@ -75,11 +75,12 @@ dsgd's validation loss on the last tenth of the text is {ours}, with one seed pe
 ## The first step on 4 GB of tokens
 
 The process imports dsgd, reads the whole file for its hash and vocabulary, evaluates, and takes the first step of a
-budget of 10⁹ tokens. The vocabulary is 256, `gpt` has one layer of width 16, and n = 2. The file is not in the page
-cache. The memory leaves out the file's mapped pages, which the system frees when it needs them.
+budget of 10⁹ tokens. The vocabulary is 256, `gpt` has one layer of width 16, and n = 2. The process uses all cores,
+and the file is not in the page cache. The memory leaves out the file's mapped pages, which the system frees when it
+needs them.
 
-| context | wall-clock time, s | peak memory, GB |
-| --- | --- | --- |"""
+| context | median wall-clock time, s | range, s | peak memory, GB |
+| --- | --- | --- | --- |"""
 
 
 @dataclass(frozen=True)
@@ -123,8 +124,9 @@ def compare_recipe(nanogpt: Path, rounds: int, scratch: Path) -> None:
 
 def first_step(context: int, folder: Path) -> tuple[float, float]:
     """Return the seconds until the first step, and the most gigabytes that were no mapped pages of a file."""
+    all_cores = {name: value for name, value in os.environ.items() if name != "OMP_NUM_THREADS"}
     began, peak = perf_counter(), 0
-    with subprocess.Popen([sys.executable, "-c", FIRST_STEP, str(context)], cwd=folder) as process:
+    with subprocess.Popen([sys.executable, "-c", FIRST_STEP, str(context)], cwd=folder, env=all_cores) as process:
         while process.poll() is None:
             status = Path(f"/proc/{process.pid}/status").read_text("utf-8")
             peak = max(peak, sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s*(\d+) kB", status))))
@@ -146,8 +148,9 @@ def start_on_tokens(rounds: int, scratch: Path) -> None:
             for _ in range(rounds):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 costs.append(first_step(context, scratch))
-            seconds, gigabytes = map(median, zip(*costs, strict=True))
-            print(f"| {context:,} | {seconds:.1f} | {gigabytes:.2f} |")
+            seconds, gigabytes = zip(*costs, strict=True)
+            spread = f"{min(seconds):.1f} to {max(seconds):.1f}"
+            print(f"| {context:,} | {median(seconds):.1f} | {spread} | {max(gigabytes):.2f} |")
 
 
 def main() -> None:

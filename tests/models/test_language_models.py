@@ -146,7 +146,11 @@ def test_the_attention_of_a_long_context_gives_the_numbers_of_the_written_one(se
 
     written = numbers()
     monkeypatch.setattr(transformer, "LONG_CONTEXT", CONTEXT - 1)
-    assert numbers() == pytest.approx(written, rel=1e-3, abs=1e-12, nan_ok=True)
+    fused = numbers()
+    assert fused.keys() == written.keys()
+    for name, value in written.items():
+        near_rounding = name.startswith(("equivalence_slope", "equivalence_limit"))  # of residuals at tiny scales
+        assert fused[name] == pytest.approx(value, rel=1e-3 if near_rounding else 1e-7, abs=1e-12), name
     assert not [one for one in recwarn if "performance drop" in str(one.message)]
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd.quantities import SUBOPTIMALITY, number_in
+from dsgd.quantities import SUBOPTIMALITY, number_in, sample_of
 
 Rows = Sequence[Mapping[str, Any]]
 
@@ -89,7 +89,9 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     algorithm, attack = (_part_name(config.get(key)) for key in ("algorithm", "attack"))
     # With personal parameters nobody uses the averaged model, and the replicas are meant to differ.
     personal = bool(config.get("local_parameters"))
-    curves = ((name, _curve(rows, name)) for name in ((PERSONAL_LOSS,) if personal else LOSSES))
+    curves = (
+        (name, _curve(_on_first_examples(rows, name), name)) for name in ((PERSONAL_LOSS,) if personal else LOSSES)
+    )
     column, loss = next(((name, curve) for name, curve in curves if 0 in curve and len(curve) > 1), ("", {}))
     if not loss:
         return []
@@ -114,6 +116,12 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     elif step >= PATIENCE and first - last < UNCHANGED * abs(first) and _should_improve(rows, config):
         found.insert(0, Symptom(STALLED, evidence, remedy if found else remedy.replace("a lower", "another")))
     return found
+
+
+def _on_first_examples(rows: Rows, column: str) -> Rows:
+    """Return the rows whose column has the examples of the first row. An estimate and an exact value differ anyway."""
+    sample = sample_of(rows[0], column)
+    return [row for row in rows if sample_of(row, column) == sample]
 
 
 def _should_improve(rows: Rows, config: Mapping[str, Any]) -> bool:

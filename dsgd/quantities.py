@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -21,7 +21,10 @@ HIGHER, LOWER = 1, -1
 # The columns that count the progress of a run beside its steps, each with the setting that gives a length in it.
 ALIKE_LENGTHS = 1.1  # the largest ratio of the lengths of runs that are compared as equally long
 UNITS = {"epoch": "epochs", "round": "rounds", "tokens": "tokens"}
-BESIDE_METRICS = ("step", "diverged")  # the columns of a row that no metric has measured
+SPLITS = ("train", "validation", "test")
+SAMPLE, SHARE = "{}_examples", "{}_examples_per_replica"  # of a split, in a row that has estimates on it
+SAMPLE_SIZES = tuple(size.format(split) for split in SPLITS for size in (SAMPLE, SHARE))
+BESIDE_METRICS = ("step", "diverged", *SAMPLE_SIZES)  # the columns of a row that measure no model
 BEST = "best."  # before a column's name: its value at the best step
 FULL_EPSILON = "full_length_epsilon"
 MESSAGE_AGE = "message_age"
@@ -174,6 +177,24 @@ def quantity_of(column: str) -> Quantity:
 def is_test_column(text: str) -> bool:
     """Return True if a column, or a target that names columns, is by its name a result on the test set."""
     return bool(re.search(r"(?<![a-z])(test|perplexity|generalization_gap)(?![a-z])", text))
+
+
+def splits_of(text: str) -> list[str]:
+    """Return the splits on which `accuracy` or `token_loss` measures a column, or the columns that a target names."""
+    splits = re.findall(r"(?<![a-z])(?<!gauge_)(train|validation|test)_(?:loss|accurac)", text)
+    if "generalization_gap" in text:
+        splits += ["train", "test"]
+    if "perplexity" in text:
+        splits.append("test")
+    return splits
+
+
+def sample_of(row: Mapping[str, Any], column: str) -> list[int]:
+    """Return the numbers of examples on which a row's column is an estimate; none if the column is exact."""
+    size = SHARE if "replica" in column else SAMPLE
+    if "own_" in column:
+        return []
+    return [row[name] for split in splits_of(column) if (name := size.format(split)) in row]
 
 
 def main_columns(wanted: Iterable[str], measured: Container[str]) -> list[str]:

@@ -24,7 +24,7 @@ from typing import Any
 
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import closest
-from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of
+from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of, sample_of
 
 Row = Mapping[str, Any]
 
@@ -191,20 +191,23 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
     if not (sign := sign or known.better):
         wanted = f"'{column} >= {finite:g}' or '{column} <= {finite:g}', since its name does not say which is better"
         raise bad_value("target", value, wanted)
-    warn_if_only_final(runs, column)
+    warn_if_coarse(runs, column)
     return Target(column, sign, finite)
 
 
-def warn_if_only_final(runs: Collection[Sequence[Row]], column: str) -> None:
-    """Warn of a target on a column that a run has left out of all evaluations but the last, as light ones do."""
+def warn_if_coarse(runs: Collection[Sequence[Row]], column: str) -> None:
+    """Warn of a target on a column that a run has only estimated, or has measured only at the end."""
     for rows in runs:
         if len(rows) > 1 and column in rows[-1] and not any(column in row for row in rows[:-1]):
-            remedy = "train with 'metrics=[{name: accuracy, light: false}]', or set the metric's every"
-            if (sampled := column.replace("test_", "test_sample_", 1)) in rows[0]:
-                remedy = f"use {sampled}, or {remedy}"
-            effect = "so its cost is that of the whole run"
-            warnings.warn(f"target: {column} was measured only at the end, {effect}; {remedy}", stacklevel=1)
-            return
+            finding = "was measured only at the end, so its cost is that of the whole run"
+            remedy = "train with evaluation=full, or set the metric's every"
+        elif rows and sample_of(rows[0], column):
+            finding = "was estimated on a sample, so its cost is an estimate"
+            remedy = f"train with evaluation=full, or with 'metrics=[{{name: accuracy, exact: [{column}]}}]'"
+        else:
+            continue
+        warnings.warn(f"target: {column} {finding}; {remedy}", stacklevel=1)
+        return
 
 
 def quantity_in(runs: Sequence[Sequence[Row]], column: str) -> Quantity:
@@ -257,6 +260,9 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
     if column == SECONDS:
         ways = "--network wan, in Python results.on('wan'), or Run(network='wan') before the training"
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
+    has_shares = any(sample_of(rows[-1], str(column)) for rows in runs if rows)
+    if has_shares and str(column).endswith("_replicas_worst"):
+        raise InputError(f"got {column!r}, which light evaluations leave out; expected runs with evaluation=full")
     if str(column).startswith(BEST) and not any(BEST + "step" in row for rows in runs for row in rows):
         raise InputError(f"got {column!r}; expected final values of runs with keep_best or early_stopping")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}

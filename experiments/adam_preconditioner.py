@@ -126,6 +126,7 @@ def _run(settings: Settings, graph: str, lr: float, arm: str, seed: int) -> Run:
         fair_twins=ARMS[arm].fair,
         optimizer_state=ARMS[arm].optimizer_state,
         borrow_preconditioner=ARMS[arm].borrow,
+        evaluation="full",
     )
 
 

@@ -133,6 +133,7 @@ def _run(settings: Settings, data: DataSource, rule: str, attack: str, radius: f
         seed=seed,
         measure_every=settings.steps,
         metrics=(Accuracy(1000, every=0),),
+        evaluation="full",
         **hostile,
     )
 

@@ -132,7 +132,7 @@ def runs(settings: Settings) -> dict[Key, Run]:
             metrics: list[Metric] = [Accuracy(every=0, replicas=False), edge]
             metrics += [Explained(settings.examples // 2, every=max(1, steps // 4))] if part == SHARDED else []
             given |= {"learning_rate": Cosine(given.pop("lr"), warmup=steps // 10), "metrics": metrics, "seed": seed}
-            found[Key(part=part, cell=name, seed=seed)] = Run(twins=twins, fair_twins=False, **given)
+            found[Key(part=part, cell=name, seed=seed)] = Run(twins=twins, fair_twins=False, evaluation="full", **given)
     return found
 
 

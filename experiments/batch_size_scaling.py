@@ -204,6 +204,7 @@ def _run(settings: Settings, method: str, n: int, batch: int, lr: float, seed: i
         steps=settings.steps,
         seed=seed,
         metrics=(consensus, Accuracy(every=0), curvature, noise, *gap),
+        evaluation="full",
     )
     return replace(run, gradient_noise=settings.noise, metrics=(consensus,)) if method == NOISY else run
 

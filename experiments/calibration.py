@@ -171,6 +171,7 @@ def _run(settings: Settings, model: Trained, seed: int) -> Run:
         seed=seed,
         metrics=(Accuracy(every=0), Consensus(every=0), Uncertainty(samples=0, scales=(), every=0)),
         running_statistics="recalibrate" if place == RECALIBRATED else "mix",
+        evaluation="full",
     )
 
 

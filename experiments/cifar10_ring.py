@@ -151,6 +151,7 @@ def _run(settings: Settings, data: DataSource, method: str, alpha: float, lr: fl
         seed=seed,
         measure_every=max(1, round(epoch)),
         metrics=(Accuracy(settings.examples // 20, every=0), Consensus()),
+        evaluation="full",
         **METHODS[method],
     )
 

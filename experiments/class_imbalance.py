@@ -163,6 +163,7 @@ def _run(settings: Settings, place: str, method: str, seed: int) -> Run:
         seed=seed,
         measure_every=max(1, steps // 4),
         metrics=(Consensus(), Gauges(), Accuracy(every=0), ClassAccuracy(settings.many, settings.few, every=0)),
+        evaluation="full",
     )
 
 

@@ -88,6 +88,7 @@ def _noise_only(settings: Settings, graph: str, order: str, seed: int) -> Run:
         seed=seed,
         measure_every=max(1, round(relaxation / 4)),
         metrics=(Consensus(),),
+        evaluation="full",
     )
 
 

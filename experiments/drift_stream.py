@@ -166,6 +166,7 @@ def _training(settings: Settings, base: str, seed: int) -> Run:
         steps=settings.steps,
         seed=seed,
         metrics=(Accuracy(every=0), *(replace(settings.stream, label=arm, **ARMS[arm][1]) for arm in BASES[base])),
+        evaluation="full",
     )
 
 

@@ -202,6 +202,7 @@ def _network(settings: Settings, arm: str, seed: int) -> Run:
         steps=round(steps * 5 / 3) if arm.startswith("SAM") else steps,
         seed=seed,
         metrics=(Consensus(every=settings.every), Accuracy(every=0), edge),
+        evaluation="full",
     )
 
 
@@ -227,6 +228,7 @@ def _quadratic(settings: Settings, rho: float, seed: int, place: int) -> Run:
         seed=seed,
         dtype="float64",
         metrics=(Accuracy(every=0), edge),
+        evaluation="full",
     )
 
 

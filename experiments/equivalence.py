@@ -165,6 +165,7 @@ def _smooth(settings: Settings, seed: int, graph: str, rate: LearningRate) -> Ru
         seed=seed,
         dtype=settings.dtype,
         metrics=(Consensus(), Accuracy(every=0), Equivalence(settings.probe_size, isotropic=settings.isotropic)),
+        evaluation="full",
     )
 
 
@@ -197,6 +198,7 @@ def _path(settings: Settings, gradients: str, seed: int, lr: float) -> Run:
         metrics=(Consensus(),),
         twins=(WeightDiversity(samples=0), Plain()),
         fair_twins=False,
+        evaluation="full",
     )
 
 

@@ -152,6 +152,7 @@ def _planned(settings: Settings, variant: str, lr: float, batch: int) -> list[Ru
         seed=settings.seed,
         twins=("own_spread", *([WeightDiversity(Isotropic())] if is_control else [])),
         fair_twins=True,
+        evaluation="full",
         **knobs,
     )
     plan = Plan(run, settings.seeds, (batch,), points=2, examples=settings.examples)

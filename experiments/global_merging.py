@@ -132,6 +132,7 @@ def _training(settings: Settings, data: str, gossip: str, seed: int) -> Run:
         measure_every=settings.steps // settings.measurements,
         starts="own" if gossip == APART else "same",
         metrics=(Consensus(), Accuracy(), *(merging if gossip in GOSSIP else ())),
+        evaluation="full",
     )
 
 

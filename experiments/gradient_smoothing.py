@@ -184,6 +184,7 @@ def _network(settings: Settings, kind: str, stage: str, activation: str, graph: 
         seed=seed,
         dtype=settings.dtype,
         metrics=(Consensus(every=0), Accuracy(every=0), *_probes(settings, isotropic)),
+        evaluation="full",
     )
 
 
@@ -199,6 +200,7 @@ def _quadratic(settings: Settings, seed: int) -> Run:
         seed=seed,
         dtype="float64",
         metrics=tuple(_probes(settings, isotropic=False)),
+        evaluation="full",
     )
 
 

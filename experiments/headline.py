@@ -176,7 +176,7 @@ def runs(settings: Settings) -> dict[Key, Run]:
 
 
 def _run(method: str, **settings: Any) -> Run:
-    return Run(**{"topology": "ring"} | ARMS[method] | settings)
+    return Run(**{"topology": "ring", "evaluation": "full"} | ARMS[method] | settings)
 
 
 def _fine_tuning(settings: Settings, method: str, seed: int) -> Run:

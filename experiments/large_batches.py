@@ -215,6 +215,7 @@ def _run(
         metrics=(accuracy, Curvature(settings.examples, probes=0, every=steps // 2)) if final else (accuracy,),
         twins=beside,
         fair_twins=False,
+        evaluation="full",
         **knobs,
     )
 

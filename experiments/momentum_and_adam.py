@@ -102,6 +102,7 @@ def _run(settings: Settings, optimizer: str, lr: float, seed: int) -> Run:
         metrics=(Consensus(),),
         twins=(WeightDiversity(samples=0), Plain()),
         fair_twins=settings.fair_twins,
+        evaluation="full",
     )
 
 

@@ -165,6 +165,7 @@ def _run(settings: Settings, arm: str, lr: float, seed: int, **noise: float) -> 
         seed=seed,
         measure_every=settings.steps,
         metrics=(Accuracy(2000, every=0, replicas=False),),
+        evaluation="full",
     )
 
 

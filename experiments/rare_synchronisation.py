@@ -118,6 +118,7 @@ def _run(settings: Settings, method: str, seed: int) -> Run:
             Curvature(settings.examples, probes=0, every=0),
             Preconditioned(settings.examples, products=24),
         ),
+        evaluation="full",
         **knobs,
     )
 

@@ -225,6 +225,7 @@ def _run(settings: Settings, graph: str = "complete", period: int = 1, gossip: G
         steps=settings.steps,
         measure_every=settings.every,
         metrics=(Consensus(), Accuracy(every=0), Curvature(settings.examples, probes=settings.probes)),
+        evaluation="full",
     )
 
 

@@ -225,6 +225,7 @@ def _run(settings: Settings, tuning: bool, setting: str, place: str, method: str
         seed=seed + 400 * (method == AGAIN),
         measure_every=settings.steps(method),
         metrics=(Accuracy(every=0), *(() if tuning else verdict)),
+        evaluation="full",
     )
 
 

@@ -146,6 +146,7 @@ def _run(settings: Settings, data: DataSource, method: str, lr: float, seed: int
         seed=seed,
         measure_every=settings.steps,
         metrics=(Accuracy(every=0), Consensus()),
+        evaluation="full",
         **METHODS[method],
     )
 

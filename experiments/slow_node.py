@@ -161,7 +161,7 @@ def _run(settings: Settings, data: DataSource, shares: str, method: str, lr: flo
         steps=steps,
         seed=seed,
         measure_every=max(1, steps // settings.measurements),
-        metrics=(Accuracy(1000, replicas=False, light=True),),
+        metrics=(Accuracy(1000, replicas=False, exact=("test_accuracy_mean_model",)),),
         network={"name": "lan", "step_time": "10 ms", "stragglers": [0], "slower": settings.slower if slow else 1.0},
         links=links.Table(absent_in=((0, 1),)) if method == LEFT_OUT else links.Reliable(),
     )

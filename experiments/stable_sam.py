@@ -164,6 +164,7 @@ def _run(settings: Settings, noise: bool, place: str, method: str, rate: Rate, s
         steps=settings.noisy_steps if noise else settings.steps,
         seed=seed,
         metrics=(Accuracy(every=0), Consensus(every=0)),
+        evaluation="full",
     )
 
 

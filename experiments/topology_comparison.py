@@ -190,6 +190,7 @@ def _training(settings: Settings, setting: str, schedule: Schedule, seed: int) -
         seed=seed,
         measure_every=max(1, steps // 20),
         metrics=(Consensus(), Accuracy(every=0), *sharp),
+        evaluation="full",
     )
 
 

@@ -162,6 +162,7 @@ def _run(settings: Settings, method: str, seed: int) -> Run:
         pretraining=Pretrained(everything, settings.pretraining_steps, settings.batch_size, settings.lr),
         measure_every=max(1, settings.steps // 16),
         metrics=(Consensus(), Gauges(), Perplexity(tuple(map(settings.text, OTHERS)), every=settings.steps)),
+        evaluation="full",
     )
 
 

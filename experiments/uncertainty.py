@@ -155,6 +155,7 @@ def _training(settings: Settings, rate: Rate, seed: int, order: str, graph: str,
         steps=settings.steps,
         seed=seed,
         metrics=(Consensus(every=0), Accuracy(every=0), metric),
+        evaluation="full",
     )
 
 

@@ -26,6 +26,7 @@ from dsgd.recording.stored.opening import stored_settings, with_last
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
+from dsgd.storage.stored_evaluation import with_current_evaluation
 from dsgd.training.run import Run
 from dsgd.training.settings.changed_run import COMPONENTS, changed_arguments
 from dsgd.training.settings.changed_topology import states_n
@@ -185,7 +186,7 @@ def content_of(path: Path) -> dict[str, Any]:
         refuse(str(path), f"got {found}; expected a mapping with at least a task, such as `task: digits`")
     if path.name == CONFIG and is_run(path.parent):
         return with_last(path.parent, stored_settings(path.parent, content))
-    return content
+    return with_current_evaluation(content)
 
 
 def _kind(value: Any) -> str:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import math
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, ClassVar
+
+import numpy as np
 
 from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.kernels.criteria import token_weights
 from dsgd.ensemble.objective import Batch, Network
 from dsgd.ensemble.params import Params
+from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least
+from dsgd.metrics.allowance import HELD_OUT_SHARE, check_exact, needs_each_replica, needs_whole
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 from dsgd.metrics.numerics.training_loss import norm_modes
 from dsgd.metrics.peers import ALONE, Peers
-from dsgd.quantities import REPLICA_ACCURACIES
+from dsgd.quantities import REPLICA_ACCURACIES, SAMPLE, SHARE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -41,18 +46,18 @@ class Accuracy:
     `generalization_gap_mean_model` and `TWIN_generalization_gap` are
     the test loss minus the training loss. Where replicas have test examples of their own, the split `own_test` judges
     each on these, and `replica_own_test_losses` and `replica_own_test_accuracies` list all. A validation set
-    adds the splits `validation` and `own_validation` in the same way, also to a light measurement.
+    adds the splits `validation` and `own_validation` in the same way.
 
-    A light measurement has the mean model and the twins on the test set, and the split `test_sample`: the mean model
-    and the replicas on the same few test examples. The last one lacks only the replicas on training examples.
+    A light evaluation may estimate a split's columns. `SPLIT_examples` is then the size of the sample, and
+    `SPLIT_examples_per_replica` each replica's share of it. Final test and validation columns are exact.
 
     - `train_examples`: the number of training examples for the training loss, a fixed sample
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas, which takes a fraction of the time
     - `replica_examples`: evaluate the replicas on so many examples of each split at most; 0 sets no limit
-    - `light`: measure lightly (None: as the run's `evaluation` says)
+    - `exact`: the columns that a light evaluation must not estimate, such as `test_accuracy_mean_model`
+    - `only_sample`: before the end, evaluate only the mean model and the twins, and only on the split `test_sample`
     - `sample`: the number of test examples in `test_sample`
-    - `only_sample`: before the end, evaluate only the mean model and the twins, and only on `test_sample`
     - `final_twins`: the names of twins that are evaluated only at the end of the run
     - `each_example`: at the end, list the losses and accuracies of up to 5,000 test examples, as
       `test_example_losses_mean_model` and `test_example_accuracies_mean_model`, and likewise for the twin `centralized`
@@ -64,8 +69,8 @@ class Accuracy:
     every: int | None = None
     replicas: bool = True
     replica_examples: int = 0
-    light: bool | None = None
-    sample: int = 256
+    exact: tuple[str, ...] = field(default=(), kw_only=True, metadata={FIRST_VALUE: ()})
+    sample: int = field(default=256, kw_only=True)
     only_sample: bool = field(default=False, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
     each_example: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
@@ -73,15 +78,16 @@ class Accuracy:
     def __post_init__(self) -> None:
         check_every(self.every)
         check_least(self, train_examples=1, replica_examples=0, sample=1)
+        check_exact(self.exact)
 
     def check(self, data: DataSet, module: nn.Module) -> None:
         """Warn if the data have so many owners that a measurement, which grows with their square, seems to hang."""
         if data.train.owners is None or not self.replicas or self.replica_examples:
             return
-        owners, examples = int(data.train.owners.max()) + 1, min(len(data.train), self.train_examples) + len(data.test)
+        owners, examples = int(data.train.owners.max()) + 1, len(data.test)
         if owners * examples >= MANY_PREDICTIONS:
             warnings.warn(
-                f"accuracy: got {owners:,} owners, each of whose replicas is evaluated every time on {examples:,} "
+                f"accuracy: got {owners:,} owners, each of whose replicas is evaluated on all {examples:,} test "
                 "examples; to shorten it, say 'metrics=[consensus,{name: accuracy, replica_examples: 100}]'",
                 stacklevel=2,
             )
@@ -96,31 +102,59 @@ class Accuracy:
             values |= self._on_sample(snapshot, judged)
             if not snapshot.last:
                 return values
-        light = snapshot.by_epochs if self.light is None else self.light
-        between = light and not snapshot.last
-        splits = {} if between else {"train": snapshot.train.sample(self.train_examples)}
-        for name, split in (splits | {"test": snapshot.test}).items():
-            values |= _of_one(f"{name}_{{}}_mean_model", *evaluate(judged.network, judged.mean, split, peers))
-            if self.replicas and not between and not (light and name == "train"):
-                theirs = split.sample(self.replica_examples) if self.replica_examples else split
-                of_replicas = of_all(peers, *evaluate(judged.network, judged.replicas, theirs))
-                values |= _of_replicas(name, *of_replicas)
-                if name == "test":
-                    values |= _of_each_replica(*of_replicas)
-            values |= _of_twins(name, judged, split, peers)
-        if self.replicas and light and not self.only_sample:
-            sample = snapshot.test.sample(min(self.sample, self.replica_examples or self.sample))
-            values |= _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, peers))
-            values |= _of_replicas("test_sample", *of_all(peers, *evaluate(judged.network, judged.replicas, sample)))
+        splits = {"train": snapshot.train.sample(self.train_examples), "test": snapshot.test}
         if snapshot.validation is not None:
-            values |= self._on_validation(snapshot, judged, snapshot.validation, between)
-        if between:
-            return values
-        if self.replicas and snapshot.test_shards is not None:
-            values |= _on_own("own_test", judged, snapshot.test, snapshot.test_shards, peers)
+            splits["validation"] = snapshot.validation
+        allowed = self._allowed(snapshot, splits)
+        for name, split in splits.items():
+            values |= self._on_split(name, split, allowed[name], snapshot, judged)
+        for name, shards in (("test", snapshot.test_shards), ("validation", snapshot.validation_shards)):
+            if self.replicas and shards is not None and SAMPLE.format(name) not in values:
+                values |= _on_own(f"own_{name}", judged, splits[name], shards, peers)
         if self.each_example and snapshot.last:
             values |= _of_each_example(judged, snapshot.test.sample(LISTED_EXAMPLES), peers)
         return values | _gaps(values, judged.twins)
+
+    def _allowed(self, snapshot: Snapshot, splits: Mapping[str, Split]) -> dict[str, float]:
+        """Return the examples that each split may pass through all models together."""
+        if snapshot.allowance is None:
+            return dict.fromkeys(splits, math.inf)
+        in_full = sum(self._examples_in_full(split, snapshot) for split in splits.values())
+        examples = snapshot.allowance.examples(self.every, in_full)
+        held_out = math.inf if snapshot.last else HELD_OUT_SHARE * examples / (len(splits) - 1)
+        return dict.fromkeys(splits, held_out) | {"train": (1 - HELD_OUT_SHARE) * examples}
+
+    def _examples_in_full(self, split: Split, snapshot: Snapshot) -> int:
+        """Count a split's examples once for each model that a full evaluation passes them through."""
+        size = len(split.y)
+        of_replica = min(size, self.replica_examples or size) if self.replicas else 0
+        return (1 + len(snapshot.twins)) * size + _count_replicas(snapshot) * of_replica
+
+    def _on_split(self, name: str, split: Split, allowed: float, snapshot: Snapshot, judged: Judged) -> Values:
+        """Return a split's columns. If the `allowed` examples are too few for all models, some are estimates."""
+        network, peers = judged.network, snapshot.peers
+        exact = snapshot.allowance.exact if snapshot.allowance else ()
+        is_full = self._examples_in_full(split, snapshot) <= allowed or needs_each_replica(name, exact)
+        sizes: Values = {}
+        if not (is_full or snapshot.last or needs_whole(name, exact)):
+            passes = 1 + len(snapshot.twins) + int(self.replicas)
+            size = max(round(allowed / passes), _count_replicas(snapshot))
+            if size < len(split.y):
+                split = split.sample(size)
+                sizes[SAMPLE.format(name)] = size
+
+        values = _of_one(f"{name}_{{}}_mean_model", *evaluate(network, judged.mean, split, peers))
+        if self.replicas and is_full:
+            theirs = split.sample(self.replica_examples) if self.replica_examples else split
+            of_replicas = of_all(peers, *evaluate(network, judged.replicas, theirs))
+            values |= _of_replicas(name, *of_replicas)
+            if name == "test":
+                values |= _of_each_replica(*of_replicas)
+        elif self.replicas:
+            shares = _shares(len(split.y), _count_replicas(snapshot))
+            values |= _of_one(f"{name}_{{}}_replicas_mean", *_on_shares(network, judged.replicas, split, shares, peers))
+            sizes[SHARE.format(name)] = shares.shape[1]
+        return values | _of_twins(name, judged, split, peers) | sizes
 
     def _on_sample(self, snapshot: Snapshot, judged: Judged) -> Values:
         """Return the columns of `test_sample` for the mean model, and for the twins that have a curve."""
@@ -129,17 +163,45 @@ class Accuracy:
         values = _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, snapshot.peers))
         return values | _of_twins("test_sample", replace(judged, twins=twins), sample, snapshot.peers)
 
-    def _on_validation(self, snapshot: Snapshot, judged: Judged, split: Split, between: bool) -> Values:
-        """Return the columns of the validation set. `between` leaves out the replicas on all its examples."""
-        peers, network = snapshot.peers, judged.network
-        values = _of_one("validation_{}_mean_model", *evaluate(network, judged.mean, split, peers))
-        if self.replicas and not between:
-            theirs = split.sample(self.replica_examples) if self.replica_examples else split
-            values |= _of_replicas("validation", *of_all(peers, *evaluate(network, judged.replicas, theirs)))
-        values |= _of_twins("validation", judged, split, peers)
-        if self.replicas and snapshot.validation_shards is not None:
-            values |= _on_own("own_validation", judged, split, snapshot.validation_shards, peers)
-        return values
+
+def _count_replicas(snapshot: Snapshot) -> int:
+    return len(snapshot.peers.counted) or snapshot.params.rows
+
+
+def _shares(examples: int, n: int) -> np.ndarray:
+    """Deal examples to n replicas, (n, share). They are shuffled, since their order may follow that of the nodes."""
+    order = generator(0, "evaluation shares").permutation(examples)
+    return np.resize(order, (math.ceil(examples / n), n)).T
+
+
+def _on_shares(
+    network: Network, params: Params, split: Split, shares: np.ndarray, peers: Peers
+) -> tuple[Tensor, Tensor | None]:
+    """Return the mean loss and accuracy over a split, where each replica predicts only the examples of its share."""
+    import torch
+
+    # An example that fills up the last shares counts once in all, as it does for the averaged model.
+    weights = params.matrix.new_tensor(1 / np.bincount(shares.ravel()))
+    if (own := network.weights_of(split.y)) is not None:
+        weights *= own.to(weights)
+    replicas, examples = _sizes_of_pass(network, split)
+    if network.model_loss:  # that is one number for a pass
+        replicas, examples = 1, _examples_of_own_loss(network, examples)
+    here, places = peers.here(params.rows), peers.places(params.rows)
+    sums = params.matrix.new_zeros(2)
+    for start in range(0, len(here), replicas):
+        block = slice(start, start + replicas)
+        rows = params.like(params.matrix[here[block]])
+        indices = torch.tensor(shares[places[block]], device=split.y.device)
+        for part in indices.split(max(1, examples // rows.rows), dim=1):
+            x, y = (tensor[part.flatten()].unflatten(0, part.shape) for tensor in (split.x, split.y))
+            with torch.no_grad():
+                scores = Batch(network, x, y).scores(rows)
+            for total, each in zip(sums, scores, strict=True):
+                if each is not None:
+                    total += (each * weights[part]).sum()
+    loss, accuracy = peers.total(sums) / len(split.y)
+    return loss, accuracy if network.has_hits else None
 
 
 def evaluate(network: Network, params: Params, split: Split, peers: Peers = ALONE) -> tuple[Tensor, Tensor | None]:
@@ -169,9 +231,7 @@ def _means(
     if network.model_loss:
         # That is one number for a pass. Where it stands for the second score, other weights need single examples.
         is_reweighed = own is None and weights is not None and not network.model_loss.predicts
-        examples = network.model_loss.together or (1 if is_reweighed else examples)
-        if network.model_loss.is_mean:
-            examples = max(examples, LEAST_IN_A_MEAN)
+        examples = _examples_of_own_loss(network, 1 if is_reweighed else examples)
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     both = [None if one is None else one.to(params.matrix) for one in (own, weights)]
     distinct = params.matrix[:1] if _is_one_model(network, params) else params.matrix
@@ -179,6 +239,13 @@ def _means(
         blocks = [_sums(scores, network, params.like(rows), split, parts, both) for rows in distinct.split(replicas)]
     sums = torch.cat(blocks, dim=1).expand(2, params.rows).contiguous()
     return peers.total(sums) / len(split.y)
+
+
+def _examples_of_own_loss(network: Network, usual: int) -> int:
+    """Return the examples of a pass through a module that returns its own loss."""
+    assert network.model_loss
+    examples = network.model_loss.together or usual
+    return max(examples, LEAST_IN_A_MEAN) if network.model_loss.is_mean else examples
 
 
 def _is_one_model(network: Network, params: Params) -> bool:

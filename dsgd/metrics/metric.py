@@ -20,6 +20,7 @@ from dsgd.ensemble.kernels.module_copies import is_standard
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.params import Params
 from dsgd.errors import bad_value
+from dsgd.metrics.allowance import Allowance
 from dsgd.metrics.numerics.convex_problem import ConvexProblem
 from dsgd.metrics.peers import ALONE, Peers, collective_property
 from dsgd.metrics.step_rule import StepRule
@@ -121,14 +122,14 @@ class Snapshot:
         peers: The other workers, for a metric with `by_workers`, whose snapshot has one worker's replicas.
         replicas: The number of each row's replica, if they are not 0 to n - 1.
         losses: Each replica's sum of mini-batch losses and their number (n, 2), since a metric last read them.
-        by_epochs: True during the training of a run with light evaluation, which is the default for runs by `epochs`,
-            `rounds` or `tokens`, and on a text file.
+        by_epochs: True during the training of a run with `evaluation="light"`.
         last: False if more steps follow.
         local_parameters: The patterns for the names of the parameters that stay with their replica.
         validation: The validation examples, if the data have some.
         validation_shards: The indices of each replica's own ones; None if they have none.
         first_statistics: Give the mean model the first replica's running statistics, in place of their mean.
         problem: The function that the run minimizes, for the metric `optimum`.
+        allowance: The limit of a light evaluation; None for a full one.
     """
 
     step: int
@@ -157,6 +158,7 @@ class Snapshot:
     validation_shards: tuple[Tensor, ...] | None = None
     first_statistics: bool = field(default=False, kw_only=True)
     problem: ConvexProblem | None = field(default=None, kw_only=True, repr=False)
+    allowance: Allowance | None = field(default=None, kw_only=True, repr=False)
 
     @property
     def all_shards(self) -> tuple[Tensor, ...] | None:

@@ -52,6 +52,13 @@ class Peers:
         counted = {*self.counted}
         return [row for row, replica in enumerate(self.communicator.rows) if replica in counted]
 
+    def places(self, rows: int) -> list[int]:
+        """Return the position among all counted replicas of each row that is `here`."""
+        if self.communicator is None:
+            return list(range(rows))
+        own = {*self.communicator.rows}
+        return [place for place, replica in enumerate(self.counted) if replica in own]
+
     def joined(self, rows: Tensor) -> Tensor:
         """Return the values (n, ...) of all counted replicas, given those (rows, ...) of the replicas here."""
         if self.communicator is None:

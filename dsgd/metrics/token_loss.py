@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar
 
+from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import InputError
 from dsgd.metrics.accuracy import evaluate, loss_and_perplexity
+from dsgd.metrics.allowance import check_exact, needs_each_replica, needs_whole
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
+from dsgd.quantities import SAMPLE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -29,23 +32,26 @@ class TokenLoss:
 
     The columns are `test_loss_WHOSE` and `perplexity_WHOSE`, where WHOSE is mean_model or replicas_mean, and
     `test_loss_replicas_worst` and `replica_test_losses`. Columns of a twin start with its name. A validation set adds
-    `validation_loss_mean_model`. A light evaluation reads at most 131,072 tokens of a split, and evaluates the replicas
-    only at the end.
+    `validation_loss_mean_model`. Before the end, a light evaluation leaves out the replicas, and reads at most 131,072
+    tokens of a split; `SPLIT_examples` then counts their windows.
 
     The test loss is the run's loss. The perplexity is exp of the plain cross-entropy per token. If a model returns its
     own loss without the logits of all positions, it is exp of that loss.
 
     - `every`: steps between evaluations (0: only at the end; None: the run's `measure_every`)
     - `replicas`: False to leave out the replicas
+    - `exact`: the columns that a light evaluation must not estimate, such as `test_loss_mean_model`
     """
 
     by_workers: ClassVar[bool] = True
 
     every: int | None = None
     replicas: bool = True
+    exact: tuple[str, ...] = field(default=(), kw_only=True, metadata={FIRST_VALUE: ()})
 
     def __post_init__(self) -> None:
         check_every(self.every)
+        check_exact(self.exact)
 
     def check(self, data: DataSet, module: nn.Module) -> None:
         """Raise InputError unless the task has a class at each position."""
@@ -54,27 +60,34 @@ class TokenLoss:
 
     def __call__(self, snapshot: Snapshot) -> Values:
         judged, peers = snapshot.judged(), snapshot.peers
-        test = _evaluated_windows(snapshot, snapshot.test)
+        values: Values = {}
+        test = _evaluated_windows(snapshot, "test", snapshot.test)
+        if len(test.y) < len(snapshot.test.y):
+            values[SAMPLE.format("test")] = len(test.y)
         models = {"{}_mean_model": judged.mean}
         for name, twin in judged.twins.items():
             # On GPUs the workers' copies of a twin may drift apart. They share the examples, so all take the first's.
             models[f"{name}_{{}}"] = twin.like(peers.common(twin.matrix))
 
-        values: Values = {}
         for column, params in models.items():
             values |= _columns(column, *loss_and_perplexity(judged.network, params, test, peers))
         if snapshot.validation is not None:
-            validation = _evaluated_windows(snapshot, snapshot.validation)
+            validation = _evaluated_windows(snapshot, "validation", snapshot.validation)
+            if len(validation.y) < len(snapshot.validation.y):
+                values[SAMPLE.format("validation")] = len(validation.y)
             values["validation_loss_mean_model"] = float(evaluate(judged.network, judged.mean, validation, peers)[0])
-        if self.replicas and (snapshot.last or not snapshot.by_epochs):
+        limit = None if snapshot.last else snapshot.allowance
+        if self.replicas and (limit is None or needs_each_replica("test", limit.exact)):
             losses, perplexities = map(peers.joined, loss_and_perplexity(judged.network, judged.replicas, test))
             values |= _columns("{}_replicas_mean", losses, perplexities)
             values |= {"test_loss_replicas_worst": float(losses.max()), "replica_test_losses": losses.tolist()}
         return values
 
 
-def _evaluated_windows(snapshot: Snapshot, split: Split) -> Split:
-    return split.sample(light_windows(math.prod(split.y.shape[1:]))) if snapshot.by_epochs else split
+def _evaluated_windows(snapshot: Snapshot, name: str, split: Split) -> Split:
+    if snapshot.last or snapshot.allowance is None or needs_whole(name, snapshot.allowance.exact):
+        return split
+    return split.sample(light_windows(math.prod(split.y.shape[1:])))
 
 
 def _columns(column: str, losses: Tensor, perplexities: Tensor) -> Values:

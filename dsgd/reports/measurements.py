@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import zip_longest
 from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, number_in
-from dsgd.reports.plots import Series, runs_note, traces
+from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, number_in, sample_of
+from dsgd.reports.plots import Estimates, Series, runs_note, traces
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.storage.run_folder import unit_of
 from dsgd.targets import clipped, quantity_in
@@ -132,7 +132,20 @@ def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str
         return [number_in(row.get(name)) for row in measured]
 
     ends = (values(column.low), values(column.high)) if column.low else (None, None)
-    return Series(label, [float(row[x]) for row in measured], values(column.name), *ends)
+    places = [float(row[x]) for row in measured]
+    return Series(label, places, values(column.name), *ends, estimates=estimates_in([rows], column.name))
+
+
+def estimates_in(runs: Sequence[Sequence[Row]], column: str, x: str = "step") -> Estimates:
+    """Return which points of the runs' mean curve are estimates. It ends where the first run does, in `x`."""
+    curves = [[row for row in rows if column in row] for rows in runs if rows and "diverged" not in rows[-1]]
+    curves = [rows for rows in curves if rows]
+    if not any(sample_of(row, column) for rows in curves for row in (rows[0], *rows[-2:])):
+        return "none"
+    end_together = len({rows[-1].get(x) for rows in curves}) == 1
+    if end_together and not any(sample_of(rows[-1], column) for rows in curves):
+        return "all but the last"
+    return "all"
 
 
 def over_seeds(runs: Sequence[Sequence[Row]], column: Column, label: str, x: str = "step") -> Series:
@@ -140,7 +153,8 @@ def over_seeds(runs: Sequence[Sequence[Row]], column: Column, label: str, x: str
     if len(runs) == 1:
         return series(runs[0], column, label, x)
     points = at_common_steps(runs, column.name, x)
-    return mean_curve(with_count(label, runs, points), points, AUTO, quantity_in(runs, column.name))
+    curve = mean_curve(with_count(label, runs, points), points, AUTO, quantity_in(runs, column.name))
+    return replace(curve, estimates=estimates_in(runs, column.name))
 
 
 def at_common_steps(runs: Sequence[Sequence[Row]], column: str, x: str) -> Points:

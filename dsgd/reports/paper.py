@@ -18,7 +18,9 @@ from dsgd.reports.plots import (
     MOST_MARKERS,
     add_legend,
     bars,
+    draw_line,
     draw_runs,
+    estimates_note,
     floats,
     guarded,
     legend_entries,
@@ -293,9 +295,10 @@ def _fill_all(
 
 
 def explanations(panels: Sequence[Panel]) -> list[str]:
-    """Return the sentences on single runs and on cut bands for the figure's caption."""
+    """Return the sentences on single runs, estimates and cut bands for the figure's caption."""
     runs = runs_note(*(panel.series for panel in panels), joined=not panels[0].over_setting)
-    found = [runs] if runs else []
+    estimates = estimates_note(*(panel.series for panel in panels))
+    found = [*filter(None, (runs, estimates))]
     if any(map(_log_floor, panels)):
         found.append(CUT_BAND)
     return found
@@ -472,7 +475,7 @@ def _fill(axes: Axes, panel: Panel, labels: Mapping[str, str], styles: Mapping[s
         few = panel.scheme and not panel.ticks and len(one.x) > MOST_MARKERS
         every = math.ceil(len(one.x) / FEW_MARKERS) if few else max(1, len(one.x) // MOST_MARKERS)
         line: dict[str, Any] = style | {"markevery": (place % every, every) if few else every}
-        axes.plot(one.x, floats(one.y), **line)
+        draw_line(axes, one, line)
         if sum(y is not None for y in one.lo or one.y) == 1:  # its band would have no width
             axes.errorbar(one.x, floats(one.y), yerr=bars(one), capsize=2, color=style["color"], linestyle="")
         elif one.lo is not None and one.hi is not None:

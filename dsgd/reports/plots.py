@@ -9,7 +9,7 @@ import math
 from dataclasses import dataclass, replace
 from itertools import groupby, pairwise
 from textwrap import fill
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from dsgd.reports.figures import COLOURS, INK, LOW, NARROW, Figure, canvas, rendered
 from dsgd.reports.formatting import RAISED, symbols
@@ -35,13 +35,16 @@ MOST_WITH_RUNS = 6  # with more curves, the lines of their single runs hide each
 THIN, FAINT = 0.45, 0.55  # a single run's line by the width of its mean's, and its opacity
 WITHIN_TEN = ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1,))  # levels in a power of ten, by the number needed
 
+Estimates = Literal["none", "all but the last", "all"]
+
 
 @dataclass(frozen=True)
 class Series:
     """A labelled curve; `lo` and `hi` are the ends of its error bars, `slope` is a fitted power to show.
 
     Points are ordered along x. A y of None is a gap, where nothing was measured; the line is interrupted there.
-    If the curve is a mean over few seeds, `runs` has each single run's y at the same x.
+    If the curve is a mean over few seeds, `runs` has each single run's y at the same x. `estimates` says which
+    points were measured on a sample.
     """
 
     label: str
@@ -51,6 +54,7 @@ class Series:
     hi: Sequence[float | None] | None = None
     slope: float | None = None
     runs: Sequence[Sequence[float | None]] = ()
+    estimates: Estimates = "none"
 
 
 def log_log(
@@ -90,7 +94,11 @@ def curves(
         drawn = [_drawable(curve, logarithmic) for curve in (legible_runs(series) if joined else series)]
         for index, curve in enumerate(drawn):
             style: dict[str, Any] = look(index, _with_slope(curve)) | ({} if joined else {"linestyle": ""})
-            axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, **style)
+            if curve.estimates == "none":
+                axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, **style)
+            else:
+                draw_line(axes, curve, style)
+                axes.errorbar(curve.x, floats(curve.y), yerr=bars(curve), capsize=2, color=style["color"], linestyle="")
             draw_runs(axes, curve, style, joined=joined)
         for index, (slope, label) in enumerate(guides):
             _guide(axes, drawn[index % len(drawn)], slope, symbols(label))
@@ -99,7 +107,7 @@ def curves(
             axes.margins(x=0.05 + CHARACTER * longest)
         plain_log_ticks(axes)
         _legend(drawing, axes)
-        return rendered(drawing, title, caption)
+        return rendered(drawing, title, f"{caption} {estimates_note(series)}".strip())
 
 
 def traces(
@@ -120,7 +128,7 @@ def traces(
                 continue
             style = look(index, curve.label)
             style |= {"markevery": max(1, len(curve.x) // MOST_MARKERS), "markersize": 4}
-            axes.plot(curve.x, floats(curve.y), **style)
+            draw_line(axes, curve, style)
             draw_runs(axes, curve, style)
             if curve.lo is not None and curve.hi is not None:
                 ends = (floats(curve.lo), floats(curve.hi))
@@ -130,7 +138,26 @@ def traces(
             axes.locator_params(axis="x", nbins=6)
         plain_log_ticks(axes)
         _legend(drawing, axes)
-        return rendered(drawing, title, caption)
+        return rendered(drawing, title, f"{caption} {estimates_note(series)}".strip())
+
+
+def draw_line(axes: Axes, curve: Series, style: Mapping[str, Any]) -> None:
+    """Draw a curve's line. Estimates have hollow markers, and an exact last point stands apart from them."""
+    y = floats(curve.y)
+    if curve.estimates == "none":
+        axes.plot(curve.x, y, **style)
+        return
+    end = len(y) if curve.estimates == "all" else -1
+    (line,) = axes.plot(curve.x[:end], y[:end], **{**style, "markerfacecolor": "none", "markeredgewidth": 0.7})
+    size = 1.3 * line.get_markersize()
+    axes.scatter(curve.x[end:], y[end:], s=size**2, color=line.get_color(), marker=style["marker"], zorder=3)
+
+
+def estimates_note(*plots: Sequence[Series]) -> str:
+    """Return the sentence that explains the estimates in these plots; empty if they have none."""
+    if all(curve.estimates == "none" for series in plots for curve in series):
+        return ""
+    return "Hollow markers: estimates on a sample."
 
 
 def draw_runs(axes: Axes, curve: Series, style: Mapping[str, Any], *, joined: bool = True) -> None:

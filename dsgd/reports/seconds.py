@@ -55,7 +55,8 @@ def over_seconds(label: str, runs: Sequence[Sequence[Row]], column: str, quantit
     """Return the mean of a column over the simulated seconds as `over_seeds` does, without diverged runs."""
     ended = [rows for rows in runs if rows and "diverged" not in rows[-1]]
     points = at_common_seconds(ended, column)
-    return mean_curve(with_count(label, runs, points), points, AUTO, quantity)
+    curve = mean_curve(with_count(label, runs, points), points, AUTO, quantity)
+    return replace(curve, estimates=measurements.estimates_in(ended, column, SECONDS))
 
 
 def end_far_apart(curves: Sequence[Series]) -> bool:

@@ -12,6 +12,6 @@ CHOICES = {
     "precision": ("full", "tf32", "bf16"),
     "optimizer_state": ("local", "mix", "average", "mix_second_moments", "average_second_moments", "reset"),
     "fusion": ("auto", "always", "never"),
-    "evaluation": ("auto", "light", "full"),
+    "evaluation": ("light", "full"),
 }
 DEFAULT_LR = 0.1

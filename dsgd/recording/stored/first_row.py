@@ -5,11 +5,13 @@ from __future__ import annotations
 import math
 from bdb import BdbQuit
 from contextlib import suppress
+from dataclasses import replace
 
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.introspection.calls import once_per_call
 from dsgd.metrics import Values
+from dsgd.quantities import sample_of
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import ROUNDING
 from dsgd.recording.stored import migrations
@@ -20,6 +22,7 @@ from dsgd.training.engine.observers import ObserverTraits
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import OwnPart, own_parts
 from dsgd.training.run import Run
+from dsgd.training.settings.task_defaults import text_file_of
 
 EVALUATED = ("loss", "metrics", "task.partition", "pretraining")  # a model has a trial, and data have a hash
 NEGLIGIBLE = 1e-7  # as is the distance of equal replicas
@@ -64,8 +67,12 @@ def _differs(evidence: Evidence, run: Run, parts: list[OwnPart]) -> bool:
     columns = [name for name in logged if "loss" in name or (has_metric and "accurac" not in name)]
     if not columns:
         return False
+    if migrations.had_other_evaluation(evidence, run) and not text_file_of(run.task):  # its row has no estimates
+        run = replace(run, evaluation="full")
     row = _evaluate(run)
-    differing = [name for name in columns if not _is_close(logged[name], row.get(name))]
+    # A longer run has larger samples.
+    comparable = [name for name in columns if sample_of(logged, name) == sample_of(row, name)]
+    differing = [name for name in comparable if not _is_close(logged[name], row.get(name))]
     if not differing:
         return False
     again = _evaluate(run)  # a metric may read a clock

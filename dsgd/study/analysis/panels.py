@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.errors import InputError, bad_value
 from dsgd.quantities import ERRORS, SPECTRAL_GAP, Quantity, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
-from dsgd.reports.measurements import AUTO, Points, at_common_steps, is_wide, mean_curve, with_count
+from dsgd.reports.measurements import AUTO, Points, at_common_steps, estimates_in, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
 from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
@@ -90,9 +90,20 @@ def few_points(parts: Sequence[Panel]) -> str:
     """Return the remedy if the runs were evaluated too rarely for curves; otherwise an empty text."""
     most = max((len(curve.x) for part in parts for curve in part.series), default=0)
     text = f"the curves have only {most} point{'s' * (most > 1)}; for more, train with a smaller measure_every"
-    if most == 1:
-        text += ", or with 'metrics=[{name: accuracy, light: false}]' if light evaluations have left the column out"
-    return text * (0 < most < FEW_POINTS)
+    return text * (1 < most < FEW_POINTS)
+
+
+def missing_curves(parts: Sequence[Panel]) -> str:
+    """Return the remedy if some panels have only single points where curves are expected; otherwise an empty text."""
+    lengths: dict[str, set[int]] = {}
+    for part in parts:
+        if not part.over_setting:
+            lengths.setdefault(part.ylabel, set()).update(len(curve.x) for curve in part.series)
+    names = [name for name in lengths if max(lengths[name], default=0) == 1]
+    if not names:
+        return ""
+    remedy = "for a curve, train with evaluation=full, or set the metric's every"
+    return f"{' and '.join(names)}: measured only once; {remedy}"
 
 
 def panels(
@@ -252,9 +263,14 @@ def panel(
 
     series, counts = [], {}
     for name, runs in curves.items():
-        counts[name] = _count([arms.histories[run] for run in runs], points[name], y, along)
+        histories = [arms.histories[run] for run in runs]
+        counts[name] = _count(histories, points[name], y, along)
         label = name if scheme else f"{name} {counts[name]}".strip()
-        series.append(_series(label, points[name], y, along, look.band))
+        curve = _series(label, points[name], y, along, look.band)
+        if along:
+            end = SECONDS if along.column == SECONDS else "step"
+            curve = replace(curve, estimates=estimates_in(histories, y.column, end))
+        series.append(curve)
 
     log = _wide_axes(series, along, y, wide) if look.log is None else look.log
     _check_log(log, ticks, x)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
@@ -17,14 +18,14 @@ from dsgd.data.files.table_examples import Rows
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
-from dsgd.quantities import DISTANCE
+from dsgd.quantities import DISTANCE, splits_of
 from dsgd.recording.stored.migrations import keeps_accuracy
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
 from dsgd.study.analysis.results import Key, Results, grid
 from dsgd.study.sweeps.convex_runs import has_random_steps, measures_optimum, names_optimum
-from dsgd.study.sweeps.criteria import Compared, Criterion, criterion_of
+from dsgd.study.sweeps.criteria import LOSS, Compared, Criterion, criterion_of
 from dsgd.study.sweeps.described_runs import describe_runs, restore_key, restore_runs
 from dsgd.study.sweeps.jobs import Trainer
 from dsgd.study.sweeps.placement import digest_of, plain_settings
@@ -34,6 +35,7 @@ from dsgd.study.sweeps.sweep import train_runs
 from dsgd.study.sweeps.tuning import RATES, Choice, _values_beyond
 from dsgd.study.sweeps.without_validation import TEST_METRICS, check_score, without_test_columns
 from dsgd.training.run import Run
+from dsgd.training.settings.length import LIGHT, has_samples, with_exact
 from dsgd.training.settings.parameters import without
 from dsgd.training.settings.task_defaults import text_file_of
 from dsgd.training.validation.fit import check as check_run
@@ -299,12 +301,12 @@ class TuningJob:
         changes |= {"early_stopping": None} if run.early_stopping else {}  # other data and metrics may lack its column
         if self.validation == 0:
             changes["metrics"] = tuple(metric for metric in run.metrics if not isinstance(metric, TEST_METRICS))
-        if self.maximize or self.minimize:
-            return replace(run, **changes)
+        if score := self.maximize or self.minimize:
+            return _with_exact_score(replace(run, **changes), score)
         # Tuning reads the first row and the last one of the mean model.
         kind = TokenLoss if text_file_of(run.task) else Accuracy
-        score = kind(every=run.steps, replicas=False)
-        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(score,))
+        metric = kind(every=run.steps, replicas=False, exact=(LOSS,))
+        return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(metric,))
 
     def _data_of(self, run: Run) -> DataSource:
         """Return a run's data with validation examples in place of the test set, unless none are held out."""
@@ -325,6 +327,16 @@ class TuningJob:
         lists = run.task.partition
         listed = isinstance(lists, IndexLists) and (lists.counts == "examples" or not isinstance(train, Rows))
         return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
+
+
+def _with_exact_score(run: Run, score: Compared) -> Run:
+    """Return the run with an evaluation that estimates no column of the score. A function may read any column."""
+    if run.evaluation != LIGHT or not has_samples(run):
+        return run
+    if callable(score):
+        return replace(run, evaluation="full")
+    words = re.findall(r"\w+", score.replace("validation_", "test_"))  # the validation set is these runs' test set
+    return replace(run, metrics=with_exact(run.metrics, tuple(filter(splits_of, words))))
 
 
 def _passed_over(choice: Choice, confirm_on: str) -> tuple[float, str]:

@@ -107,7 +107,7 @@ class Settings(TypedDict, total=False):
     max_staleness: int | None
     rounds: int | None
     local_epochs: float | None
-    evaluation: Literal["auto", "full", "light"]
+    evaluation: Literal["full", "light"]
     tokens: float | None
     whole_rounds: bool
     n: int | None
@@ -175,7 +175,7 @@ class RunArguments:
             max_staleness: int | None = ...,
             rounds: int | None = ...,
             local_epochs: float | None = ...,
-            evaluation: Literal["auto", "full", "light"] = ...,
+            evaluation: Literal["full", "light"] = ...,
             tokens: float | None = ...,
             whole_rounds: bool = ...,
             *,

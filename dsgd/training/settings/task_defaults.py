@@ -11,11 +11,10 @@ from dsgd.data.builtin.text import Text, reads_file
 from dsgd.data.representatives import source_of
 from dsgd.training.task import TASKS, Task
 
-FOLLOWING_TASK = ("model", "batch_size", "dtype", "evaluation")  # beside `metrics`, a task may have defaults for these
+FOLLOWING_TASK = ("model", "batch_size", "dtype")  # beside `metrics`, a task may have defaults for these
 LEFT_TO_TASK = "_left_to_task"  # the attribute of a run with those of them that nobody has chosen
 TEXT_FILE_DEFAULTS = {
     "model": {"name": "gpt"},
-    "evaluation": "light",
     "metrics": ("consensus", "token_loss", "running_loss"),
 }
 

@@ -1,7 +1,7 @@
 """Count the examples that a run passes through its models, and guess their time from shapes alone.
 
-A guess may be off by a factor of three. It decides advice, the number of a job's processes, and the size of a stack,
-and through that at most a result's rounding.
+A guess may be off by a factor of three. It decides the number of a job's processes and the size of a stack, and through
+that at most a result's rounding. The multiplications also decide whether a full evaluation is cheap.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from dsgd.algorithms import Centralized
 from dsgd.metrics import Accuracy, Curvature, Equivalence, Explained, Metric, StabilityEdge
 from dsgd.training.clock.work import FORWARD, gradients_a_step
-from dsgd.training.settings.length import evaluates_lightly
+from dsgd.training.settings.length import LIGHT
 from dsgd.training.settings.twins import gradient_of, is_fair
 from dsgd.training.validation.fit import sampler_of
 
@@ -43,8 +43,7 @@ class Pace:
         """Guess the pace of a module, which needs no weights."""
         convolves = any(leaf.dim() > 2 for leaf in module.parameters())
         per_pass, per_second = CONVOLUTIONAL if convolves else DENSE
-        positions = data.train.shape[-1] if data.tokens else 1
-        return cls(per_pass, positions * gradient_multiplications(module, data.train.shape) / per_second)
+        return cls(per_pass, 3 * forward_multiplications(module, data) / per_second)
 
     def seconds(self, run: Run, stacked: int = 1) -> float:
         """Guess the seconds of so many runs like this one, which share their passes."""
@@ -64,6 +63,12 @@ def gradient_multiplications(module: nn.Module, shape: tuple[int, ...]) -> int:
     return 3 * sum(leaf.numel() * (uses if leaf.dim() > 2 else 1) for leaf in module.parameters())
 
 
+def forward_multiplications(module: nn.Module, data: DataSet) -> int:
+    """Estimate the multiplications for one example's outputs. Each token uses all weights."""
+    positions = data.train.shape[-1] if data.tokens else 1
+    return positions * gradient_multiplications(module, data.train.shape) // 3
+
+
 def evaluations_of(metric: Metric, run: Run) -> int:
     """Count the evaluations of a metric in a run."""
     every = run.measure_every if metric.every is None else metric.every
@@ -71,39 +76,22 @@ def evaluations_of(metric: Metric, run: Run) -> int:
 
 
 def evaluated_examples(run: Run) -> int:
-    """Count the examples of all evaluations by `accuracy`, once for each model."""
+    """Estimate the examples of all evaluations by `accuracy`, once for each model."""
     total = 0
     for metric in run.metrics:
         if not isinstance(metric, Accuracy):
             continue
-        earlier = evaluations_of(metric, run) - 1
+        data, models = run.task.data.load(), 1 + len(run.twins)
         replicas = run.n if metric.replicas and not isinstance(run.scheme, Centralized) else 0
-        if earlier and run.starts != "own":  # equal replicas are evaluated once
-            total += _examples_of_evaluation(metric, run, 0, last=False)
-            earlier -= 1
-        total += earlier * _examples_of_evaluation(metric, run, replicas, last=False)
-        total += _examples_of_evaluation(metric, run, replicas, last=True)
+        sizes = [len(split) for split in (data.test, data.validation) if split is not None]
+        sizes.append(min(len(data.train), metric.train_examples))
+        in_full = sum(models * size + replicas * min(size, metric.replica_examples or size) for size in sizes)
+        each = models * min(len(data.test), metric.sample) if metric.only_sample else in_full
+        before_last = (evaluations_of(metric, run) - 1) * each
+        if run.evaluation == LIGHT:
+            before_last = min(before_last, run.steps * examples_a_step(run))
+        total += before_last + in_full
     return total
-
-
-def _examples_of_evaluation(metric: Accuracy, run: Run, replicas: int, last: bool) -> int:
-    data = run.task.data.load()
-    models = 1 + len(run.twins)
-    sample = min(len(data.test), metric.sample)
-    if metric.only_sample and not last:
-        return models * sample
-
-    held_out = [len(split) for split in (data.test, data.validation) if split is not None]
-    splits = [min(len(data.train), metric.train_examples), *held_out]
-    is_light = evaluates_lightly(run) if metric.light is None else metric.light
-    if not is_light:
-        of_models, of_replicas = splits, splits
-    elif last:
-        of_models, of_replicas = [*splits, sample], [*held_out, sample]
-    else:
-        of_models, of_replicas = [*held_out, sample], [sample]
-    per_replica = sum(min(size, metric.replica_examples or size) for size in of_replicas)
-    return models * sum(of_models) + replicas * per_replica
 
 
 def examples_a_step(run: Run) -> int:

@@ -13,7 +13,7 @@ from dsgd.training.settings.length import interval_ends
 from dsgd.training.settings.twins import gradient_of
 
 GIVEN_RATES = ("algorithm", "gossip", "gradient", "twins")  # the settings whose components get a `When`
-OTHER_EVALUATIONS = "with evaluation=light, the steps of the evaluations depend on the length of a short run"
+OTHER_EVALUATIONS = "without measure_every, the steps of the evaluations depend on the length of a short run"
 
 
 def why_steps_differ(run: Run, shorter: Run, step: int) -> str:

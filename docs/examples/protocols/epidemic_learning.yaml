@@ -15,4 +15,4 @@ batch_size: 5
 rounds: 80
 local_steps: 10
 measure_every: 200  # 20 rounds
-metrics: [consensus, {name: accuracy, light: false}]  # each node on the whole test set
+evaluation: full  # each node on the whole test set

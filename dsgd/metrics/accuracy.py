@@ -109,7 +109,7 @@ class Accuracy:
         for name, split in splits.items():
             values |= self._on_split(name, split, allowed[name], snapshot, judged)
         for name, shards in (("test", snapshot.test_shards), ("validation", snapshot.validation_shards)):
-            if self.replicas and shards is not None and SAMPLE.format(name) not in values:
+            if self.replicas and shards is not None and _has_own(name, shards, allowed[name], snapshot):
                 values |= _on_own(f"own_{name}", judged, splits[name], shards, peers)
         if self.each_example and snapshot.last:
             values |= _of_each_example(judged, snapshot.test.sample(LISTED_EXAMPLES), peers)
@@ -133,7 +133,7 @@ class Accuracy:
     def _on_split(self, name: str, split: Split, allowed: float, snapshot: Snapshot, judged: Judged) -> Values:
         """Return a split's columns. If the `allowed` examples are too few for all models, some are estimates."""
         network, peers = judged.network, snapshot.peers
-        exact = snapshot.allowance.exact if snapshot.allowance else ()
+        exact = _exact_columns(snapshot)
         is_full = self._examples_in_full(split, snapshot) <= allowed or needs_each_replica(name, exact)
         sizes: Values = {}
         if not (is_full or snapshot.last or needs_whole(name, exact)):
@@ -162,6 +162,18 @@ class Accuracy:
         twins = {name: twin for name, twin in judged.twins.items() if name not in self.final_twins}
         values = _of_one("test_sample_{}_mean_model", *evaluate(judged.network, judged.mean, sample, snapshot.peers))
         return values | _of_twins("test_sample", replace(judged, twins=twins), sample, snapshot.peers)
+
+
+def _exact_columns(snapshot: Snapshot) -> tuple[str, ...]:
+    return snapshot.allowance.exact if snapshot.allowance else ()
+
+
+def _has_own(name: str, shards: Sequence[Tensor], allowed: float, snapshot: Snapshot) -> bool:
+    """True if the replicas are evaluated on their own examples of a split, which may overlap."""
+    if any(f"own_{name}" in column for column in _exact_columns(snapshot)):
+        return True
+    sizes = snapshot.params.matrix.new_tensor([len(shard) for shard in shards])
+    return float(snapshot.peers.joined(sizes).sum()) <= allowed
 
 
 def _count_replicas(snapshot: Snapshot) -> int:

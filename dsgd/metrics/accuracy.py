@@ -102,7 +102,7 @@ class Accuracy:
             values |= self._on_sample(snapshot, judged)
             if not snapshot.last:
                 return values
-        splits = {"train": snapshot.train.sample(self.train_examples), "test": snapshot.test}
+        splits = {"train": snapshot.train, "test": snapshot.test}
         if snapshot.validation is not None:
             splits["validation"] = snapshot.validation
         allowed = self._allowed(snapshot, splits)
@@ -119,14 +119,17 @@ class Accuracy:
         """Return the examples that each split may pass through all models together."""
         if snapshot.allowance is None:
             return dict.fromkeys(splits, math.inf)
-        in_full = sum(self._examples_in_full(split, snapshot) for split in splits.values())
+        in_full = sum(self._examples_in_full(self._size(*named), snapshot) for named in splits.items())
         examples = snapshot.allowance.examples(self.every, in_full)
         held_out = math.inf if snapshot.last else HELD_OUT_SHARE * examples / (len(splits) - 1)
         return dict.fromkeys(splits, held_out) | {"train": (1 - HELD_OUT_SHARE) * examples}
 
-    def _examples_in_full(self, split: Split, snapshot: Snapshot) -> int:
+    def _size(self, name: str, split: Split) -> int:
+        """Return the examples of a split that an exact column has."""
+        return min(len(split.y), self.train_examples) if name == "train" else len(split.y)
+
+    def _examples_in_full(self, size: int, snapshot: Snapshot) -> int:
         """Count a split's examples once for each model that a full evaluation passes them through."""
-        size = len(split.y)
         of_replica = min(size, self.replica_examples or size) if self.replicas else 0
         return (1 + len(snapshot.twins)) * size + _count_replicas(snapshot) * of_replica
 
@@ -134,14 +137,16 @@ class Accuracy:
         """Return a split's columns. If the `allowed` examples are too few for all models, some are estimates."""
         network, peers = judged.network, snapshot.peers
         exact = _exact_columns(snapshot)
-        is_full = self._examples_in_full(split, snapshot) <= allowed or needs_each_replica(name, exact)
+        size = self._size(name, split)
+        is_full = self._examples_in_full(size, snapshot) <= allowed or needs_each_replica(name, exact)
         sizes: Values = {}
         if not (is_full or snapshot.last or needs_whole(name, exact)):
             passes = 1 + len(snapshot.twins) + int(self.replicas)
-            size = max(round(allowed / passes), _count_replicas(snapshot))
-            if size < len(split.y):
-                split = split.sample(size)
-                sizes[SAMPLE.format(name)] = size
+            sample = max(round(allowed / passes), _count_replicas(snapshot))
+            if sample < size:
+                size = sizes[SAMPLE.format(name)] = sample
+        if size < len(split.y) or name == "train":  # this also reads small lazy data, once for all models
+            split = split.sample(size)
 
         values = _of_one(f"{name}_{{}}_mean_model", *evaluate(network, judged.mean, split, peers))
         if self.replicas and is_full:

@@ -184,7 +184,7 @@ def test_the_twin_borrows_nothing():
 
 
 def test_its_state_does_not_depend_on_n():
-    runs = [run_of(n=n, batch_size=256 // n, gradient="spectral_sam", optimizer=MOMENTUM) for n in (8, 256)]
+    runs = [run_of(n=n, batch_size=256 // n, gradient="spectral_sam", optimizer=MOMENTUM, metrics=[]) for n in (8, 256)]
     few, many = (world_after(run, 2) for run in runs)
     assert state_bytes(few) == state_bytes(many) == 8 * (8 * few.ensemble.params.layout.d + 1)
 

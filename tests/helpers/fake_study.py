@@ -24,6 +24,7 @@ class FakeRun:
     seed: int
     steps: int = 10
     whole_rounds: bool = field(default=True, kw_only=True)
+    evaluation: str = field(default="light", kw_only=True)
 
     task, model, schedule, n = Task(), Mlp(), Run(n=4).schedule, 4
     pretraining, metrics = Run(n=4).pretraining, ()

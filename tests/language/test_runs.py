@@ -107,7 +107,7 @@ def test_a_light_evaluation_reads_a_limited_number_of_tokens(run, monkeypatch):
         return Counting.evaluated - before
 
     checks = evaluated(metrics=["consensus"])
-    assert evaluated() - checks == (11 + 2) * 10 * CONTEXT
+    assert evaluated() - checks == 10 * 10 * CONTEXT + 3 * run.task.data.load().test.y.size
     assert evaluated(evaluation="full") - checks == 11 * 3 * run.task.data.load().test.y.size
 
 

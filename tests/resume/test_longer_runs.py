@@ -73,7 +73,7 @@ REFUSED = {
     "last rate": ({"learning_rate": STEP_LR, "gradient": {"name": "gsam", "rho_min": 0.01}}, "last rate"),
     "bands": ({"gradient": "spectral_sam"}, "spectral_sam"),
     "best": (
-        {"evaluation": "light", "measure_every": None, "keep_best": "min:consensus_distance"},
+        {"task": TEXT, "model": "gpt", "measure_every": None, "keep_best": "min:consensus_distance"},
         "keep_best",
     ),
 }
@@ -95,6 +95,7 @@ def test_a_continued_run_equals_the_run_trained_at_once(case):
 @pytest.mark.parametrize("case", REFUSED)
 def test_other_past_steps_are_refused_before_anything_is_written(case):
     settings, reason = REFUSED[case]
+    Path("text.txt").write_text("to be or not to be " * 30)
     run = dsgd.Run(**SMALL | settings, steps=20)
     dsgd.train(replace(run, steps=10), out="run")
     before = files_in("run")
@@ -132,7 +133,7 @@ def test_an_interrupted_run_continues_if_its_steps_so_far_agree(schedule):
 
 
 def test_closer_evaluations_of_a_short_run_are_no_obstacle():
-    run = dsgd.Run(**SMALL | {"measure_every": None}, evaluation="light", steps=20)
+    run = dsgd.Run(**SMALL | {"measure_every": None}, steps=20)
     dsgd.train(replace(run, steps=10), out="run")
     longer, at_once = dsgd.train(run, out="run", resume=True), dsgd.train(run)
     assert [row for row in longer.history if row["step"] % 2 == 0] == at_once.history

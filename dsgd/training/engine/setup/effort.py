@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.algorithms import Centralized
 from dsgd.metrics import Accuracy, Curvature, Equivalence, Explained, Metric, StabilityEdge
+from dsgd.metrics.allowance import Allowance
 from dsgd.training.clock.work import FORWARD, gradients_a_step
 from dsgd.training.settings.length import LIGHT
 from dsgd.training.settings.twins import gradient_of, is_fair
@@ -37,20 +38,22 @@ class Pace:
 
     per_pass: float
     per_example: float
+    multiplications: int = 0  # for one example's outputs
 
     @classmethod
     def of(cls, module: nn.Module, data: DataSet) -> Pace:
         """Guess the pace of a module, which needs no weights."""
         convolves = any(leaf.dim() > 2 for leaf in module.parameters())
         per_pass, per_second = CONVOLUTIONAL if convolves else DENSE
-        return cls(per_pass, 3 * forward_multiplications(module, data) / per_second)
+        multiplications = forward_multiplications(module, data)
+        return cls(per_pass, 3 * multiplications / per_second, multiplications)
 
     def seconds(self, run: Run, stacked: int = 1) -> float:
         """Guess the seconds of so many runs like this one, which share their passes."""
         models = 1 + len(run.twins)
         derivatives = sum(evaluations_of(metric, run) for metric in run.metrics if isinstance(metric, DIFFERENTIATING))
         passes = run.steps * models + derivatives * PASSES_PER_DERIVATIVE
-        examples = passes * examples_a_step(run) / models + FORWARD * evaluated_examples(run)
+        examples = passes * examples_a_step(run) / models + FORWARD * evaluated_examples(run, self.multiplications)
         return passes * self.per_pass + stacked * examples * self.per_example
 
 
@@ -75,7 +78,7 @@ def evaluations_of(metric: Metric, run: Run) -> int:
     return 1 + math.ceil(run.steps / every) if every else 1
 
 
-def evaluated_examples(run: Run) -> int:
+def evaluated_examples(run: Run, multiplications: int) -> int:
     """Estimate the examples of all evaluations by `accuracy`, once for each model."""
     total = 0
     for metric in run.metrics:
@@ -87,10 +90,10 @@ def evaluated_examples(run: Run) -> int:
         sizes.append(min(len(data.train), metric.train_examples))
         in_full = sum(models * size + replicas * min(size, metric.replica_examples or size) for size in sizes)
         each = models * min(len(data.test), metric.sample) if metric.only_sample else in_full
-        before_last = (evaluations_of(metric, run) - 1) * each
         if run.evaluation == LIGHT:
-            before_last = min(before_last, run.steps * examples_a_step(run))
-        total += before_last + in_full
+            allowance = Allowance(examples_a_step(run), run.measure_every, multiplications)
+            each = int(min(each, allowance.examples(metric.every, in_full)))
+        total += (evaluations_of(metric, run) - 1) * each + in_full
     return total
 
 

@@ -8,6 +8,7 @@ from dsgd.reports.code_labels import code_labels
 from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import OF_EVALUATION
 from dsgd.storage.run_record import flat
+from dsgd.storage.stored_evaluation import with_current_evaluation
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -26,7 +27,8 @@ def differences(configs: Sequence[Mapping[str, Any]]) -> tuple[dict[str, list[An
         labels = code_labels(configs)
         configs = [{**config, "plugins": label or None} for config, label in zip(configs, labels, strict=True)]
     later = {name: value for name, value in FIRST_SETTINGS.items() if any(name in config for config in configs)}
-    flattened = [flat({**config, **{k: v for k, v in later.items() if k not in config}}) for config in configs]
+    completed = [{**config, **{k: v for k, v in later.items() if k not in config}} for config in configs]
+    flattened = [flat(with_current_evaluation(config)) for config in completed]
     named = {name for config in flattened for name in config if name.endswith(".name")}
     for config in flattened:  # a part may be a name in one configuration, and have parameters in another
         for name in [name for name in config if f"{name}.name" in named]:

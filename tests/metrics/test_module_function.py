@@ -72,7 +72,7 @@ def test_a_failing_function_is_named_before_training():
     def broken(model):
         return model.missing
 
-    with pytest.raises(InputError, match=r"metrics\[2\]: got broken, which fails before step 1 \(AttributeError"):
+    with pytest.raises(InputError, match=r"metrics\[3\]: got broken, which fails before step 1 \(AttributeError"):
         dsgd.train(run_of({"widths": [4]}, metrics=[broken]))
 
 

@@ -74,7 +74,7 @@ def test_edge_noise_leads_from_local_to_central_privacy():
 
 @pytest.mark.parametrize("method", [DpSgd(1, 0.0), Decor(1, 0.0, 5.0)])
 def test_without_independent_noise_there_is_no_privacy(method):
-    assert [row["epsilon"] for row in dsgd.train(private_run(method)).history] == [math.inf] * 2
+    assert {row["epsilon"] for row in dsgd.train(private_run(method)).history} == {math.inf}
 
 
 @pytest.mark.slow

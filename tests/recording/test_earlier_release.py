@@ -28,6 +28,7 @@ SMALL = {
     "batch_size": 2,
     "steps": 2,
     "metrics": ["consensus"],
+    "evaluation": "full",
 }
 
 

@@ -7,8 +7,7 @@ gradient is written directly to its place in the (rows, d) matrix of gradients, 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dsgd.ensemble.alignment import aligned
 from dsgd.ensemble.allocator import new_matrix
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 POINTWISE = ("Tanh", "GELU", "Softplus", "ReLU")
-SMALL_WEIGHT = 2**11  # numbers; a product into strided rows takes one call per row, which costs more than their copy
 EXAMPLES_AT_ONCE = 2**16  # over all rows together; this limits the memory of activations
 
 Chain = Sequence[tuple[str, "nn.Module"]]
@@ -124,49 +122,12 @@ def _through(chain: Chain, p: Params, x: Tensor, into: tuple[Tensor, Params] | N
 
 def linear(p: Params, weight: str, bias: str, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:
     """Return a linear layer's outputs for inputs x (rows, B, features); `weight` and `bias` are names in p."""
+    from dsgd.ensemble.kernels.row_gradients import Place, Product, product
+
     w = aligned(p[weight])
     b = aligned(p[bias]) if bias in p.layout.spans else None
     if into is None:
-        return _product(x, w, b)
+        return product(x, w, b)
     token, found = into
-    product: Tensor = _product_class().apply(x, w, b, found[weight], None if b is None else found[bias], token)
-    return product
-
-
-def _product(x: Tensor, w: Tensor, b: Tensor | None) -> Tensor:
-    import torch
-
-    return torch.bmm(x, w.mT) if b is None else torch.baddbmm(b.unsqueeze(1), x, w.mT)
-
-
-@cache
-def _product_class() -> Any:
-    """Return the linear layer for all rows. A function creates the class, because naming it must not import torch."""
-    import torch
-    from torch.autograd.function import once_differentiable
-
-    class Product(torch.autograd.Function):
-        """x W^T + b; the backward pass writes `dw` and `db`, and returns the gradient of x alone."""
-
-        @staticmethod
-        def forward(ctx: Any, x: Tensor, w: Tensor, b: Tensor | None, dw: Tensor, db: Tensor | None, _: Tensor) -> Any:
-            ctx.save_for_backward(x, w)
-            ctx.into = dw, db
-            return _product(x, w, b)
-
-        @staticmethod
-        @once_differentiable
-        def backward(ctx: Any, *grads: Tensor) -> Any:
-            (dy,) = grads
-            x, w = ctx.saved_tensors
-            dw, db = ctx.into
-            if dw.is_cuda or dw.shape[1:].numel() <= SMALL_WEIGHT:  # for a GPU see `alignment`
-                dw.copy_(torch.bmm(dy.mT, x))
-            else:
-                torch.bmm(dy.mT, x, out=dw)
-            if db is not None:
-                torch.sum(dy, dim=1, out=db)
-            dx = torch.bmm(dy, w) if ctx.needs_input_grad[0] else None
-            return dx, None, None, None, None, None
-
-    return Product
+    outputs: Tensor = Product.apply(x, w, b, Place(found[weight]), None if b is None else Place(found[bias]), token)
+    return outputs

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from dsgd.ensemble.kernels.fusion.survey import Survey
+    from dsgd.ensemble.kernels.row_gradients import Places
 
 
 @cache
@@ -62,7 +63,7 @@ class Vmapped:
             def take(fused: FusedPass, rows: slice) -> None:
                 leaves = p.layout.leaves(p.matrix[rows])
                 with torch.no_grad():
-                    found[rows.start] = fused.forward(leaves, x[None] if shared else x[rows], None)
+                    found[rows.start] = fused.forward(leaves, x[None] if shared else x[rows], None, {})
 
             self._each(p, blocks, survey, take)
             return torch.cat([found[rows.start] for rows in blocks])
@@ -157,14 +158,14 @@ class FusedPass:
     buffers: Tensor | None
     moved: Tensor | None
 
-    def forward(self, leaves: dict[str, Tensor], x: Tensor, y: Tensor | None) -> Tensor:
+    def forward(self, leaves: dict[str, Tensor], x: Tensor, y: Tensor | None, places: Places) -> Tensor:
         """Return the outputs (k, B, ...), or with labels the losses (k, B). Shared tensors have one row."""
         from dsgd.ensemble.kernels.fusion.block import Block, check_nothing_kept
         from dsgd.ensemble.kernels.fusion.noise import Streams
 
         network, worker = self.network, self.worker
         k = self.rows.stop - self.rows.start
-        block = Block(k, self.survey, Streams(self._seeds(), x.device))
+        block = Block(k, self.survey, Streams(self._seeds(), x.device), places)
         if len(block.streams.seeds) > 1:  # dropout may change shared inputs in place
             x = x.expand(k, *x.shape[1:])
         tensors = worker.typed(leaves | self._own_buffers(x))
@@ -191,6 +192,8 @@ class FusedPass:
         """Write the gradients at the block's parameters into rows (k, d), and return the losses (k,)."""
         import torch
 
+        from dsgd.ensemble.kernels.row_gradients import Place
+
         matrix = p.matrix.detach()
         if self.network.pooled:
             matrix = matrix[:1]
@@ -198,18 +201,18 @@ class FusedPass:
         trained = [*leaves.values()][: len(self.worker.parameters)]  # in an evaluation, buffers follow
         for leaf in trained:
             leaf.requires_grad_()
+        places = [Place(part) for part in p.layout.leaves(into).values()]
 
-        each = self.forward(leaves, x, y)
+        each = self.forward(leaves, x, y, dict(zip(map(id, trained), places, strict=False)))
         losses = each.mean(dim=1) if weights is None else (each * weights).sum(dim=1)
         total = losses.mean() if len(matrix) == 1 else losses.sum()
         with self.network.casts():
             found = torch.autograd.grad(total, trained, allow_unused=True)
 
-        for place, gradient in zip_longest(p.layout.leaves(into).values(), found):
-            if gradient is None:
-                place.zero_()
-            else:
-                place.copy_(gradient)
+        for place, gradient in zip_longest(places, found):
+            if gradient is not None:
+                place.add(gradient)
+            place.zero_if_unwritten()
         return losses.detach()
 
     def _seeds(self) -> list[int]:

@@ -18,11 +18,12 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
-from dsgd.ensemble.kernels.fusion.layers import LAYERS, MAX_POOLINGS, RELUS, Rule, rectified_maxima
+from dsgd.ensemble.kernels.fusion.layers import LAYERS, LAYERS_WITH_PLACES, MAX_POOLINGS, RELUS, Rule, rectified_maxima
 from dsgd.ensemble.kernels.fusion.noise import FACTORIES, NOISES, Streams, draws
 from dsgd.ensemble.kernels.fusion.sequences import SEQUENCES, multi_head_attention
 from dsgd.ensemble.kernels.fusion.stages import STAGE_ENDS, Stage
 from dsgd.ensemble.kernels.fusion.survey import RESHAPES, Survey, share_memory
+from dsgd.ensemble.kernels.row_gradients import Places
 
 functorch: Any = torch._C._functorch
 OTHER_COURSE = "a module that takes another branch than in its first pass"
@@ -45,12 +46,14 @@ class Block(TorchFunctionMode):
         k: The number of replicas. A single one gains only by stages.
         survey: That of a plain pass on inputs of the same shape.
         streams: The replicas' random numbers.
+        places: Where layers may write the gradients of parameters.
     """
 
-    def __init__(self, k: int, survey: Survey, streams: Streams) -> None:
+    def __init__(self, k: int, survey: Survey, streams: Streams, places: Places) -> None:
         super().__init__()
         self.k = k
         self.streams = streams
+        self.places = places
         self.level = 0
         self._forms = iter(survey.forms)
         self._only_pooled = iter(survey.only_pooled)
@@ -103,9 +106,11 @@ class Block(TorchFunctionMode):
     def _layer(self, func: Rule, /, *args: Any, **kwargs: Any) -> Any:
         given = *args, *kwargs.values()
         # A single replica has no batched tensors, but needs the rules too: they know where channels last is safe.
-        if self.k == 1 or any(isinstance(one, Tensor) and functorch.is_batchedtensor(one) for one in given):
-            return self._apply(LAYERS[func], (self.k,), args, kwargs)
-        return func(*args, **kwargs)
+        if self.k > 1 and not any(isinstance(one, Tensor) and functorch.is_batchedtensor(one) for one in given):
+            return func(*args, **kwargs)
+        if func in LAYERS_WITH_PLACES:
+            return self._apply(LAYERS_WITH_PLACES[func], (self.places, self.k), args, kwargs)
+        return self._apply(LAYERS[func], (self.k,), args, kwargs)
 
     def _convolution(self, func: Rule, /, *args: Any, **kwargs: Any) -> Tensor:
         numbers = next(self._stages, 0)
@@ -214,7 +219,7 @@ def _unwrapped(tensor: Tensor) -> Tensor:
 
 
 HANDLERS: dict[Rule, Rule] = {
-    **dict.fromkeys(LAYERS, Block._layer),
+    **dict.fromkeys(LAYERS | LAYERS_WITH_PLACES, Block._layer),
     **dict.fromkeys(SEQUENCES, Block._sequence_layer),
     **dict.fromkeys(NOISES, Block._noise),
     **dict.fromkeys(FACTORIES, Block._new_noise),

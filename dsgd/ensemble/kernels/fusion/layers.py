@@ -19,6 +19,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from dsgd.ensemble.kernels.channels_last import ARGUMENTS, AVERAGES, is_ordinary, pads_average
+from dsgd.ensemble.kernels.row_gradients import Lookup, Places, Product, is_large, lookup, product
 
 Rule = Callable[..., Any]
 
@@ -147,11 +148,26 @@ def weight_norm(k: int, v: Tensor, g: Tensor, dim: int = 0) -> Tensor:
     return v * (lengths * v.square().sum_to_size(len(v), *lengths.shape[1:]).rsqrt())
 
 
-def linear(k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
+def linear(places: Places, k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
     """Return x W^T + b by one batched product."""
     if weight.dim() != 3:
         raise NotImplementedError("a linear layer whose weight is no matrix")
     x = input.reshape(len(input), -1, input.shape[-1])
+    dw, db = places.get(id(weight)), places.get(id(bias))
+    has_usual_bias = bias is None or bias.shape == weight.shape[:2]
+    has_places = bias is None or db is not None
+    if len(weight) == 1 or not has_usual_bias or torch.is_autocast_enabled(x.device.type):
+        outputs = _linear_by_autograd(k, x, weight, bias)
+    elif not torch.is_grad_enabled():
+        outputs = product(_for_all(k, x), weight, bias)
+    elif dw and has_places:
+        outputs = Product.apply(_for_all(k, x), weight, bias, dw, db, None)
+    else:
+        outputs = _linear_by_autograd(k, x, weight, bias)
+    return outputs.view(len(outputs), *input.shape[1:-1], -1)
+
+
+def _linear_by_autograd(k: int, x: Tensor, weight: Tensor, bias: Tensor | None) -> Tensor:
     has_larger_gradient = x.requires_grad and x.shape[1] > weight.shape[1]  # than the weights
     if len(weight) == 1:
         outputs = functional.linear(x, weight.squeeze(0))
@@ -162,18 +178,27 @@ def linear(k: int, input: Tensor, weight: Tensor, bias: Tensor | None = None) ->
         outputs = torch.bmm(_for_all(k, x), weight.mT)
     if bias is not None:
         outputs = outputs + bias.reshape(len(bias), 1, -1).to(outputs.dtype)  # which autocast may have narrowed
-    return outputs.view(len(outputs), *input.shape[1:-1], -1)
+    return outputs
 
 
-def embedding(k: int, input: Tensor, weight: Tensor, padding_idx: int | None = None, **options: Any) -> Tensor:
+def embedding(
+    places: Places, k: int, input: Tensor, weight: Tensor, padding_idx: int | None = None, **options: Any
+) -> Tensor:
     """Look tokens up in one table. Torch's own rule would train the padding of all replicas but the first."""
     if options.get("max_norm") is not None or options.get("sparse") or options.get("scale_grad_by_freq"):
         raise NotImplementedError("an embedding with max_norm, sparse or scale_grad_by_freq")
     if len(weight) == 1:
         return functional.embedding(input, weight.squeeze(0), padding_idx)
-    # The tables are interleaved, so that a token beyond the vocabulary is an error, and not the next replica's.
-    replica = torch.arange(k, device=input.device).view(k, *[1] * (input.dim() - 1))
-    vectors = functional.embedding(input * k + replica, weight.transpose(0, 1).flatten(0, 1))
+    tokens = _for_all(k, input).reshape(k, -1)
+    if is_large(weight) and not torch.is_grad_enabled():
+        vectors = lookup(tokens, weight)
+    elif is_large(weight) and id(weight) in places:
+        vectors = Lookup.apply(tokens, weight, places[id(weight)])
+    else:
+        # The tables are interleaved, so that a token beyond the vocabulary is an error, and not the next replica's.
+        replica = torch.arange(k, device=input.device).view(k, 1)
+        vectors = functional.embedding(tokens * k + replica, weight.transpose(0, 1).flatten(0, 1))
+    vectors = vectors.view(k, *input.shape[1:], weight.shape[2])
     if padding_idx is None:
         return vectors
     is_padding = input == padding_idx % weight.shape[1]
@@ -234,8 +259,7 @@ LAYERS: dict[Rule, Rule] = {
     functional.batch_norm: batch_norm,
     functional.instance_norm: instance_norm,
     functional.group_norm: group_norm,
-    functional.linear: linear,
-    functional.embedding: embedding,
 }
+LAYERS_WITH_PLACES: dict[Rule, Rule] = {functional.linear: linear, functional.embedding: embedding}
 if hasattr(torch, "_weight_norm"):
     LAYERS[torch._weight_norm] = weight_norm

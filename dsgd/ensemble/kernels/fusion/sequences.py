@@ -123,7 +123,7 @@ def _scan(
     w_hidden = w_hidden.mT.expand(k, -1, -1).contiguous()
     bias = w_hidden.new_zeros(()) if b_hidden is None else b_hidden.unsqueeze(1)
     outputs = []
-    for of_input in linear(k, x, w_input, b_input).unbind(1):
+    for of_input in linear({}, k, x, w_input, b_input).unbind(1):
         states = cell(of_input, torch.baddbmm(bias, states[0], w_hidden), states)
         outputs.append(states[0])
     return torch.stack(outputs, dim=1), states

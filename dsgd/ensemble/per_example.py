@@ -145,9 +145,9 @@ def _gradients_at_once(network: Network, p: Params) -> int:
 
 def _suits_vmap(network: Network, p: Params, x: Tensor, y: Tensor, sizes: Sequence[int]) -> bool:
     """True if `by_vmap` can replace the loop. For a user's module, compare the two on up to two examples."""
-    # vmap would draw other dropout masks than the loop, and skip the compiler and the parameters' hooks.
+    # vmap would draw other dropout masks than the loop, and skip the parameters' hooks.
     pure = not (network.way == "plain" or network.random or network.statistics_layout.d) and is_plain(network.module)
-    if not pure or network.arithmetic.compiled or network.arithmetic.precision == "bf16":
+    if not pure or network.arithmetic.precision == "bf16":
         return False
     if not (fits := _gradients_at_once(network, p) >= 4) or not network.real:  # fewer do not repay vmap's overhead
         return fits

@@ -76,8 +76,15 @@ def bfloat16() -> Finding:
 
 def compiled() -> Finding:
     """Compile a model whose rows in the ensemble begin at odd addresses."""
-    run = small_run(model={"name": "mlp", "widths": [7]}, compile=True)
-    return _against_cpu(FLOAT32, {"3 replicas, d = 535": run})
+    from torch import nn
+
+    def model() -> nn.Module:
+        blocks = [nn.Sequential(nn.Linear(width, 7), nn.LayerNorm(7), nn.SiLU()) for width in (64, 7, 7, 7)]
+        module = nn.Sequential(nn.Flatten(), *blocks, nn.Linear(7, 10))
+        vars(module)["capturable"] = False  # neither CUDA graphs nor fused blocks are compiled
+        return module
+
+    return _against_cpu(FLOAT32, {"3 replicas, d = 759": small_run(model=model, fusion="never", compile=True)})
 
 
 def fused_optimizer() -> Finding:

@@ -13,6 +13,7 @@ import dsgd
 from dsgd.data import Digits, Text
 from dsgd.errors import KnobError
 from dsgd.gradients.online_adaptation import Csfa, Prototypes
+from tests.helpers.fusion import with_formulas
 from tests.helpers.host import train_on_both, train_on_cpu
 from tests.helpers.recurrent import SMALL_METRICS, Reader
 from tests.helpers.rows import near
@@ -50,12 +51,19 @@ def test_with_a_compiler_torch_keeps_its_kernels_of_triton(gpu, small):
 @pytest.mark.usefixtures("no_compiler")
 def test_compile_without_a_compiler_says_what_to_install(gpu, small):
     with pytest.raises(KnobError, match=r"compile: got true on a machine without a C compiler.*apt-get"):
-        dsgd.train(small(compile=True), device="cuda")
+        dsgd.train(small(model=with_formulas(), fusion="never", compile=True), device="cuda")
 
 
 def test_compiled_kernels_get_aligned_parameters_in_every_replica(small):
-    parts = {"model": {"name": "mlp", "widths": [3]}, "n": 3, "steps": 2, "dtype": "float32"}  # d = 235
+    parts = {"model": with_formulas(), "fusion": "never", "n": 3, "steps": 2, "dtype": "float32"}
     assert_same_on_both(small(**parts, compile=True), small(**parts))
+
+
+@pytest.mark.usefixtures("no_compiler")
+def test_a_pass_that_is_a_cuda_graph_is_not_compiled(gpu, small):
+    module = with_formulas()
+    module.capturable = True
+    assert_same_on_both(small(model=module, fusion="never", compile=True), small(model=module))
 
 
 @pytest.mark.parametrize("kind", [torch.optim.AdamW, torch.optim.SGD])

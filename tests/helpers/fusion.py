@@ -37,6 +37,16 @@ def classifier(shape, *layers, classes=CLASSES):
     return body.append(nn.Linear(width, classes))
 
 
+def _gelu_and_norm(x):
+    x = 0.5 * x * (1 + torch.tanh(0.8 * (x + 0.045 * x**3)))
+    return x * (x.square().mean(dim=1, keepdim=True) + 1).rsqrt()
+
+
+def with_formulas(*layers):
+    """Return a classifier of the digits that is worth compiling. Without more layers, d is 535."""
+    return nn.Sequential(nn.Flatten(), nn.Linear(64, 7), Calls(_gelu_and_norm), *layers, nn.Linear(7, 10))
+
+
 def assert_block_is_plain(module, shape, rows=3, examples=4, shared=False, pooled=False):
     """Compare a block's losses, gradients and buffers, and its evaluation afterwards, with a loop over modules."""
     like = next(module.parameters()).detach()

@@ -20,6 +20,7 @@ from dsgd.gossip import Local
 from dsgd.models import Mlp
 from dsgd.training import AdamW, Grouped, Sgd, Task, TorchOptimizer, TorchScheduler
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.fusion import Calls, classifier, with_formulas
 
 UNEVEN = Task(Digits(train_size=64), Dirichlet(0.3, 3))
 
@@ -185,11 +186,66 @@ def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backe
             return real(module, backend=backend, **how)
 
         monkeypatch.setattr(torch, "compile", without_inductor)
-    module = nn.Sequential(nn.Flatten(), nn.Linear(64, 7), nn.BatchNorm1d(7), nn.Dropout(0.2), nn.Linear(7, 10))
-    run, before = small(model=module, gradient="sam", steps=3), counters["stats"]["unique_graphs"]
+    module = with_formulas(nn.BatchNorm1d(7), nn.Dropout(0.2))
+    run, before = small(model=module, gradient="sam", fusion="never", steps=3), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))
     assert counters["stats"]["unique_graphs"] == before + 1
     torch.testing.assert_close(dict(compiled.params), dict(dsgd.train(run).params), rtol=0, atol=1e-9)
+
+
+def by_rows(layer):
+    return classifier((1, 8, 8), Calls(lambda x, layer: layer(x[:, 0])[0], layer), classes=10)
+
+
+def by_cell(x, cell):
+    state = None
+    for row in x[:, 0].unbind(dim=1):
+        state = cell(row, state)
+    return state
+
+
+def standard_layers():
+    layers = [nn.Sequential(nn.Linear(width, 7), nn.LayerNorm(7), nn.GELU()) for width in (64, 7, 7, 7)]
+    return nn.Sequential(nn.Flatten(), *layers, nn.Linear(7, 10))
+
+
+NOT_COMPILED = {
+    "a chain of linear layers": lambda: {},
+    "fused blocks": lambda: {"model": with_formulas()},
+    "layers of torch": lambda: {"model": standard_layers(), "fusion": "never"},
+    "few operations": lambda: {"model": classifier((1, 8, 8), nn.Tanh(), classes=10), "fusion": "never"},
+    "a recurrent layer": lambda: {"model": by_rows(nn.GRU(8, 3, batch_first=True)), "fusion": "never"},
+}
+
+
+@pytest.fixture
+def compiled_passes(monkeypatch):
+    """Return the list of the passes through `torch.compile`, which compiles nothing."""
+    passes = []
+    monkeypatch.setattr(torch, "compile", lambda module, **_: lambda x: passes.append(x) or module(x))
+    return passes
+
+
+@pytest.mark.parametrize("case", NOT_COMPILED)
+def test_compile_changes_nothing_where_it_would_be_slower(small, compiled_passes, case):
+    run = small(steps=2, **NOT_COMPILED[case]())
+    asked, usual = dsgd.train(replace(run, compile=True)), dsgd.train(run)
+    assert not compiled_passes
+    assert asked.execution == usual.execution
+    torch.testing.assert_close(dict(asked.params), dict(usual.params), rtol=0, atol=0)
+
+
+def test_compile_leaves_clipped_examples_under_vmap(small, compiled_passes):
+    run = small(task=UNEVEN, model=with_formulas(), gradient="dp_sgd", fusion="never", steps=2)
+    asked = dsgd.train(replace(run, compile=True))
+    assert len(compiled_passes) <= 2  # the comparison of vmap with the loop
+    torch.testing.assert_close(dict(asked.params), dict(dsgd.train(run).params), rtol=0, atol=0)
+
+
+def test_a_loop_over_recurrent_cells_is_compiled(small, compiled_passes):
+    run = small(model=classifier((1, 8, 8), Calls(by_cell, nn.GRUCell(8, 3)), classes=10), steps=2, compile=True)
+    dsgd.train(run)
+    assert len(compiled_passes) == 2 * run.n
 
 
 def test_settings_that_a_function_reads_from_a_class_tell_runs_apart():

@@ -17,7 +17,7 @@ class Arithmetic:
     Args:
         precision: full; tf32 for matrix products on a GPU; or bf16 by autocast.
         micro_batch_size: The most examples of a replica that pass through the module at once; 0 sets no limit.
-        compiled: Compute gradients by `torch.compile`.
+        compiled: Compute gradients by `torch.compile` in the loop over replicas, unless that replays a CUDA graph.
         graphs: Replay small passes on a GPU as CUDA graphs.
     """
 

@@ -104,7 +104,8 @@ class Network:
     float64, a network that `widens` overrides the casts of module and loss, and one that `narrows` runs both in
     float32 and converts the results (`Snapshot.for_float64` chooses). `fusion` is the choice for training steps. In a
     `pooled` network, all rows are equal, and may each get the mean gradient of several. With `input_groups`, its
-    kernels take the inputs once for each group of rows.
+    kernels take the inputs once for each group of rows. `compile=true` only affects a `compilable` network, and only
+    the passes that take the loop anyway.
     """
 
     module: nn.Module
@@ -132,6 +133,7 @@ class Network:
     fusion: Fusion = field(default=Fusion())
     pooled: bool = False
     input_groups: InputGroups | None = field(default=None, repr=False)
+    compilable: bool = False
 
     @property
     def size(self) -> int:
@@ -152,14 +154,14 @@ class Network:
         return KERNELS[self.way](self)
 
     def by(self, arithmetic: Arithmetic) -> Network:
-        """Return the network for training steps. Autocast and the compiler get the module as it is."""
+        """Return the network for training steps. Autocast gets the module as it is."""
+        if not self.compilable:
+            arithmetic = replace(arithmetic, compiled=False)
         if arithmetic == self.arithmetic:
             return self
         if self.way == "plain":
-            return replace(self, arithmetic=replace(arithmetic, compiled=False))
+            return replace(self, arithmetic=arithmetic)
         network = replace(self, arithmetic=arithmetic, free=queues(), compiled_for=set())
-        if arithmetic.compiled:
-            return network.unfused("compile=true is never fused")
         if arithmetic.precision != "bf16":
             return network
         if self.fusion.setting != "always" or self.real is None:  # only a real module is checked

@@ -172,10 +172,11 @@ def _graph_for(network: RowFunction, given: tuple[Tensor, ...]) -> Recorded | No
         return found
     in_step = network.module.training and len(buffers) == network.statistics_layout.d
     small = len(graphs) < MOST_GRAPHS and len(x) <= MOST_EXAMPLES and x.numel() <= MOST_INPUTS
-    plain = not (network.random or network.arithmetic.compiled) and is_fixed(network.criterion)
+    plain = not network.random and is_fixed(network.criterion)
     if not (in_step and small and plain and is_capturable(network.module)):
         return None
-    worker, criterion = Worker(network, row), partial(losses_of, network.criterion, network.targets)
+    worker = Worker(network, row, may_compile=False)
+    criterion = partial(losses_of, network.criterion, network.targets)
 
     def compute(row: Tensor, buffers: Tensor, *examples: Tensor) -> tuple[Tensor, ...]:
         worker.take(row, buffers if len(buffers) else None)

@@ -45,7 +45,7 @@ class Slot(NamedTuple):
 class Worker:
     """A thread's own copy of a network's module, with the places where a replica's numbers go."""
 
-    def __init__(self, network: RowFunction, row: Tensor) -> None:
+    def __init__(self, network: RowFunction, row: Tensor, may_compile: bool = True) -> None:
         import torch
 
         self.layout, self.statistics_layout = network.layout, network.statistics_layout
@@ -54,7 +54,7 @@ class Worker:
         if row.dtype == torch.float64:  # metrics compute in it; in float32 a module keeps the types that it has
             widen(self.module)
         self.for_gradients: Callable[..., Any] = self.module
-        self.compiled = network.arithmetic.compiled
+        self.compiled = may_compile and network.arithmetic.compiled
         if self.compiled:  # with torch's own random numbers, so that all passes see the same masks
             self.for_gradients = torch.compile(self.module, dynamic=False, options={"fallback_random": True})
         leaves = dict(self.module.named_parameters())

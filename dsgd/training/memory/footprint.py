@@ -225,7 +225,7 @@ def _captured_examples(worker: _Worker) -> int:
     """Return the most examples of a pass that becomes a CUDA graph; 0 if no pass does."""
     network = worker.network
     loops = network.way in ("in_turn", "vmapped")  # the second for the passes that it does not fuse
-    may_capture = worker.cuda and loops and not (network.random or worker.run.compile)
+    may_capture = worker.cuda and loops and not network.random
     if may_capture and is_capturable(network.module):
         return min(MOST_EXAMPLES, MOST_INPUTS // max(1, math.prod(worker.data.train.shape)))
     return 0

@@ -246,7 +246,7 @@ def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> 
     of_hugging_face = type(network.module).__module__.startswith(("transformers.", "peft."))
     splits = [part for part in (data.train, data.test, data.validation) if part is not None]
     allowed = data.trims and MASK in input_names(data) and all(part.in_memory for part in splits)
-    if not (allowed and of_hugging_face) or run.compile:
+    if not (allowed and of_hugging_face):
         return network
     masks = [input_called(data, part.x, MASK) for part in splits]
     if masks[0].ndim != 2 or any(name.startswith("decoder_") for name in input_names(data)):

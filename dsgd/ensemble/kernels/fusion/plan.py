@@ -1,4 +1,7 @@
-"""The fixed rule that decides how many replicas share a pass. It reads sizes, never timings, so results repeat."""
+"""The fixed rules that decide how many replicas share a pass, and if the loop over replicas is worth compiling.
+
+They read sizes, never timings, so results repeat.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,8 @@ LEAST_POOLED = 1 / 4  # parameters per activation
 # oneDNN takes all time steps of one replica's LSTM in one call. Only many replicas with small states beat that.
 LEAST_LSTM_BLOCK = 16
 MOST_LSTM_STATE = 384
+LEAST_COMPILED_OPERATIONS = 12  # merging fewer saves less than the call of a compiled module costs
+LEAST_IN_FORMULAS = 1 / 3  # of the activations; on a CPU, torch's own layers are as fast as compiled ones
 
 OVERRIDE = ", where the loop is usually as fast (fusion=always overrides this)"
 
@@ -58,6 +63,13 @@ def plan_blocks(setting: str, survey: Survey, parameters: int, cuda: bool, scale
     if block < max(least, LEAST_BLOCK):
         return Fusion(setting, reason=f"its pass is large at this batch size{OVERRIDE}")
     return Fusion(setting, block, least, pools=pools)
+
+
+def gains_by_compiling(survey: Survey, cuda: bool) -> bool:
+    """True if `torch.compile` speeds up the pass of one replica. It cannot compile recurrent layers."""
+    if survey.recurrent or survey.operations < LEAST_COMPILED_OPERATIONS:
+        return False
+    return cuda or survey.in_formulas >= LEAST_IN_FORMULAS * survey.activations
 
 
 def _block_size(survey: Survey, numbers: float, cuda: bool) -> int:

@@ -19,6 +19,13 @@ from dsgd.ensemble.kernels.fusion.stages import STAGE_ENDS
 PER_TIME_STEP = 12  # operations of an LSTM, each with about as many numbers as its hidden state
 PER_ATTENTION = 4  # tensors with a number for each pair of positions
 
+# The names of elementwise functions from which a module builds layers of its own. `torch.compile` merges them.
+FORMULAS = {
+    *("add", "sub", "__rsub__", "mul", "div", "__rdiv__", "addcmul", "neg", "abs", "clamp", "where", "masked_fill"),
+    *("pow", "square", "sqrt", "rsqrt", "exp", "log", "sin", "cos", "erf"),
+}
+CELLS = {torch.lstm_cell, torch.gru_cell}  # such formulas of the hidden state, their second tensor
+
 # Functions that copy or not, by the layout. Each has the one that a block calls: the fused layout may have no view.
 RESHAPES: dict[Rule, Rule] = {
     Tensor.view: Tensor.reshape,
@@ -34,6 +41,7 @@ class Survey(TorchFunctionMode):
     Attributes:
         activations: The numbers in all new tensors.
         operations: The count of these tensors.
+        in_formulas: The activations that `FORMULAS` and `CELLS` compute.
         channels: The output channels of the convolution with the largest outputs; 0 if there is none.
         filters: The most weights of a convolution; 0 if there is none.
         recurrent: The pass has a recurrent layer.
@@ -49,6 +57,7 @@ class Survey(TorchFunctionMode):
         self.finds_stages = finds_stages
         self.activations = 0
         self.operations = 0
+        self.in_formulas = 0
         self.channels = 0
         self.filters = 0
         self.recurrent = False
@@ -89,6 +98,11 @@ class Survey(TorchFunctionMode):
                 self.lstm_state = max(self.lstm_state, states.shape[1:].numel())
             self.activations += PER_TIME_STEP * time_steps * states.numel()
             self.operations += PER_TIME_STEP * time_steps * len(states)
+        elif func in CELLS:
+            numbers = PER_TIME_STEP * given[1].numel()
+            self.activations += numbers
+            self.in_formulas += numbers
+            self.operations += PER_TIME_STEP
         elif func is functional.scaled_dot_product_attention:
             self.activations += PER_ATTENTION * found.shape[:-1].numel() * given[1].shape[-2]
             self.operations += PER_ATTENTION
@@ -100,6 +114,8 @@ class Survey(TorchFunctionMode):
         if isinstance(found, Tensor) and not any(share_memory(found, one) for one in given):
             self.activations += found.numel()
             self.operations += 1
+            if func.__name__ in FORMULAS:
+                self.in_formulas += found.numel()
 
     def _note_relus(self, func: Any, given: list[Tensor], found: Any) -> None:
         for number, outputs in self._pooled.items():

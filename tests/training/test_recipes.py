@@ -210,7 +210,7 @@ def standard_layers():
 
 
 NOT_COMPILED = {
-    "a chain of linear layers": lambda: {},
+    "a chain of linear layers": dict,
     "fused blocks": lambda: {"model": with_formulas()},
     "layers of torch": lambda: {"model": standard_layers(), "fusion": "never"},
     "few operations": lambda: {"model": classifier((1, 8, 8), nn.Tanh(), classes=10), "fusion": "never"},

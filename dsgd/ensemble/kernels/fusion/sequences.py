@@ -20,10 +20,18 @@ from dsgd.ensemble.kernels.fusion.noise import Streams, dense_form
 # From the input's and the hidden state's parts of the gates, and the states, to the next states. The first is h.
 Cell = Callable[[Tensor, Tensor, Sequence[Tensor]], Sequence[Tensor]]
 
+
+def _projections(query: Tensor, key: Tensor, value: Tensor, w: Tensor, b: Tensor | None) -> Sequence[Tensor]:
+    """Project the inputs of attention. For self-attention, torch's function fills three gradients with zeros."""
+    if not query is key is value:
+        return vars(functional)["_in_projection_packed"](query, key, value, w, b)
+    return functional.linear(query, w, b).unflatten(-1, (3, -1)).movedim(-2, 0).contiguous().unbind()
+
+
 # A mode sees torch's function as one call. This copy of it does not report to the mode, so its inner calls do.
 multi_head_attention = FunctionType(
     functional.multi_head_attention_forward.__code__,
-    vars(functional) | {"has_torch_function": lambda _: False},
+    vars(functional) | {"has_torch_function": lambda _: False, "_in_projection_packed": _projections},
     argdefs=functional.multi_head_attention_forward.__defaults__,
 )
 

@@ -57,10 +57,10 @@ def passes(monkeypatch):
     """The replicas, and the copies of the weights, of each fused pass after the check."""
     found, forward = [], FusedPass.forward
 
-    def noted(self, leaves, x, y):
+    def noted(self, leaves, *others):
         if self.network.fusion.block:
             found.append((self.rows.stop - self.rows.start, len(next(iter(leaves.values())))))
-        return forward(self, leaves, x, y)
+        return forward(self, leaves, *others)
 
     monkeypatch.setattr(FusedPass, "forward", noted)
     return found
@@ -232,7 +232,7 @@ def test_the_check_forgives_a_small_gap_only_if_it_vanishes_in_float64(monkeypat
         outputs = layers.linear(*given)
         return outputs + 0.01 * (outputs.dtype in faulty) * (outputs - outputs.detach())
 
-    monkeypatch.setitem(block.LAYERS, nn.functional.linear, linear)
+    monkeypatch.setitem(block.LAYERS_WITH_PLACES, nn.functional.linear, linear)
     assert network(cnn(), "cross_entropy", torch.randn(8, *SHAPE)).way == way
 
 
@@ -247,7 +247,7 @@ def test_bf16_is_fused_on_request_if_the_check_passes_in_it(monkeypatch, passes)
         outputs = layers.linear(*given)
         return outputs + (outputs.dtype == torch.bfloat16) * (outputs - outputs.detach())
 
-    monkeypatch.setitem(block.LAYERS, nn.functional.linear, linear)
+    monkeypatch.setitem(block.LAYERS_WITH_PLACES, nn.functional.linear, linear)
     assert "because in bf16 the fused pass differs" in dsgd.train(run_of(**settings)).execution
 
 

@@ -1,1 +1,1 @@
-"""Time whole jobs at their defaults: against one plain model, another simulator, and an earlier release."""
+"""Compare commands, steps and peak memory with an earlier release."""

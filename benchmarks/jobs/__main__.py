@@ -1,10 +1,9 @@
-"""Time whole jobs. It needs Linux, a git clone, Fashion-MNIST (`make data`), and an hour on a quiet machine.
+"""Compare commands, steps and memory with an earlier release. It needs Linux, a git clone, and a quiet machine.
 
 python -m benchmarks.jobs > benchmarks/results/jobs.md   # all parts
-python -m benchmarks.jobs runs commands                  # some of: runs, optimizer, commands, steps, memory
+python -m benchmarks.jobs steps commands                 # some of: optimizer, commands, steps, memory
 
 Contenders take turns. A row has the median and the range of their ratios, and the median of each side.
-`runs` includes pfl-research if it is installed (see `benchmarks.peers`).
 """
 
 from __future__ import annotations
@@ -15,10 +14,10 @@ from functools import partial
 from dsgd.ensemble.threads import usable_cores
 
 from ..speed import cpu_name
-from . import releases, runs
+from . import optimizer, releases
 from .rows import HEAD
 
-TITLE = """# Benchmark of whole jobs
+TITLE = """# Benchmark of commands, steps and memory
 
 Measured by `python -m benchmarks.jobs` on {cpu}, {cores} cores, in {rounds} rounds.
 The earlier release is commit {against}.
@@ -34,8 +33,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with releases.checkout(arguments.against) as earlier:
         parts = {
-            "runs": partial(runs.whole_runs, arguments.rounds),
-            "optimizer": partial(runs.torch_optimizer, arguments.rounds),
+            "optimizer": partial(optimizer.torch_optimizer, arguments.rounds),
             "commands": partial(releases.commands, earlier, arguments.rounds),
             "steps": partial(releases.steps, earlier, arguments.rounds),
             "memory": partial(releases.memory, earlier, arguments.rounds),

@@ -8,7 +8,6 @@ Importing pfl sets the start method of torch.multiprocessing to forkserver.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -29,61 +28,16 @@ from pfl.stats import MappedVectorStatistics
 from torch import Tensor, nn
 from torch.nn.functional import cross_entropy
 
-from dsgd.metrics import Accuracy
-
 from ..workloads import LR
 from .start import start
 
 if TYPE_CHECKING:
-    from dsgd.training import Run
-
     from ..workloads import Step, Workload
-
-EVALUATED_AT_ONCE = 256
 
 
 def step(workload: Workload, x: Tensor, y: Tensor, w: np.ndarray) -> Step:
     """A round is one central iteration with all n users as its cohort."""
-    return _rounds(workload, Classifier(start(workload)), x, y, w)
-
-
-def whole_run(workload: Workload, run: Run) -> list[Tensor]:
-    """Train a run on IID images, and return the scores (models, 4) of each evaluation, the averaged model's first.
-
-    The evaluations are dsgd's default ones, by a plain channels-last loop without pfl's bookkeeping.
-    """
-    data = run.task.data.load()
-    train, test = ((torch.tensor(split.x), torch.tensor(split.y)) for split in (data.train, data.test))
-    splits = [part[: Accuracy.train_examples] for part in train], test
-    x, y = (part.new_empty(workload.n, workload.batch_size, *part.shape[1:]) for part in train)
-    module: Any = start(workload)
-    module.to(memory_format=torch.channels_last)
-    one_round = _rounds(workload, Classifier(module), x, y, run.schedule(0).toarray())
-
-    history = [_scores(module, [*module.parameters()], splits)[None]]  # the replicas are still equal
-    for done in range(1, run.steps + 1):
-        chosen = torch.randint(len(data.train), y.shape)
-        x[:], y[:] = (part[chosen] for part in train)
-        replicas = one_round()
-        if done % run.measure_every == 0 or done == run.steps:
-            mean = [torch.stack(leaves).mean(dim=0) for leaves in zip(*replicas, strict=True)]
-            history.append(torch.stack([_scores(module, leaves, splits) for leaves in (mean, *replicas)]))
-    return history
-
-
-@torch.no_grad()
-def _scores(module: nn.Module, leaves: Sequence[Tensor], splits: Sequence[Sequence[Tensor]]) -> Tensor:
-    """Return the loss and the accuracy of these parameters on each split."""
-    for parameter, leaf in zip(module.parameters(), leaves, strict=True):
-        parameter.copy_(leaf)
-    scores = []
-    for x, y in splits:
-        logits = torch.cat([module(part) for part in x.split(EVALUATED_AT_ONCE)])
-        scores += [cross_entropy(logits, y), (logits.argmax(dim=1) == y).float().mean()]
-    return torch.stack(scores)
-
-
-def _rounds(workload: Workload, module: Classifier, x: Tensor, y: Tensor, w: np.ndarray) -> Step:
+    module = Classifier(start(workload))
     model = PyTorchModel(module, torch.optim.SGD, torch.optim.SGD(module.parameters(), lr=1.0))
     gossip, backend = Gossip(model, w), _backend(x, y)
     training = NNTrainHyperParams(workload.batch_size, local_num_epochs=1, local_learning_rate=LR)

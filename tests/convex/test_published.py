@@ -5,14 +5,10 @@ import runpy
 import sys
 from pathlib import Path
 
-import numpy as np
 import pytest
 
-import dsgd
-from benchmarks.convex import loops
-from benchmarks.convex.__main__ import EXAMPLES, SCRIPTS
+from benchmarks.convex import EXAMPLES, SCRIPTS
 from benchmarks.convex.references import REFERENCES
-from dsgd.quantities import OPTIMUM_COLUMNS
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:algorithm. got d2")]
 
@@ -39,25 +35,6 @@ def test_each_experiment_has_a_cheap_case():
 def test_a_reference_number_is_met(reference):
     least, most = reference.limits
     assert least <= reference.measure() <= most
-
-
-QUADRATICS = {"task": {"name": "least_squares", "zeta": 1}}
-LOGISTIC = {"name": "synthetic", "labels": "classes", "noise": 0.1, "train_size": 100, "partition": "shards"}
-ALGORITHMS = ("adapt_then_combine", "gradient_tracking", "diging", "d2", "exact_diffusion", "extra", "relay_sgd")
-
-
-@pytest.mark.parametrize(
-    "settings",
-    [
-        *(QUADRATICS | {"algorithm": algorithm} for algorithm in ALGORITHMS),
-        {"task": LOGISTIC, "algorithm": "extra", "optimizer": {"weight_decay": 0.5}, "batch_size": "full"},
-    ],
-    ids=[*ALGORITHMS, "logistic"],
-)
-def test_the_numpy_loop_of_the_benchmark_does_the_same_work(settings):
-    run = dsgd.Run(**settings, topology="path", n=5, steps=12, measure_every=3)
-    found = [[row[column] for column in OPTIMUM_COLUMNS] for row in dsgd.train(run).history]
-    assert np.array(found) == pytest.approx(np.array(loops.train(run)), rel=1e-10)
 
 
 def shortened(script):

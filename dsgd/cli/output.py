@@ -156,3 +156,18 @@ def of_entry(entry: Entry, description: str) -> str:
 def _spelled(knob: tuple[str, Any]) -> str:
     name, default = knob
     return f"{name}={default if isinstance(default, str) else to_json(default)}"
+
+
+def spelled(part: Any) -> str:
+    """Format a part of a configuration on one line: its name and parameters, inner parts by name alone."""
+    if not isinstance(part, dict):
+        return _brief(part)
+    knobs = {name: value for name, value in part.items() if name not in ("name", "sha256") and value is not None}
+    words = (f"{name}={_brief(value)}" for name, value in knobs.items())
+    return " ".join([*([str(part["name"])] if "name" in part else []), *words])
+
+
+def _brief(value: Any) -> str:
+    if isinstance(value, dict) and "name" in value:
+        return str(value["name"])
+    return f"[{', '.join(map(_brief, value))}]" if isinstance(value, list) else cell(value)

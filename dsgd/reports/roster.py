@@ -10,7 +10,7 @@ from dsgd.quantities import number_in
 from dsgd.storage.identity_file import read_node_names
 from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ATTACKERS
-from topologies.node_names import label
+from topologies.formats.named_edges import label
 
 MOST_NAMED = 12  # replicas in a sentence
 MOST_REPLICAS = 2**24  # a folder that claims more is damaged

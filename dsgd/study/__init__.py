@@ -3,30 +3,15 @@
 from typing import TYPE_CHECKING
 
 from dsgd._imports import lazy
-from dsgd.study.analysis.results import Key as Key
-from dsgd.study.analysis.results import Measured as Measured
-from dsgd.study.analysis.results import Results as Results
-from dsgd.study.analysis.results import grid as grid
-from dsgd.study.analysis.results import parts as parts
-from dsgd.study.runner import MARK as MARK
-from dsgd.study.runner import Claim as Claim
-from dsgd.study.runner import Figure as Figure
-from dsgd.study.runner import Judged as Judged
-from dsgd.study.runner import Report as Report
-from dsgd.study.runner import Study as Study
-from dsgd.study.runner import StudyError as StudyError
-from dsgd.study.runner import Table as Table
-from dsgd.study.runner import conduct as conduct
-from dsgd.study.runner import find_study as find_study
-from dsgd.study.runner import judge as judge
-from dsgd.study.runner import list_studies as list_studies
-from dsgd.study.runner import settings_of as settings_of
-from dsgd.study.runner import study_costs as study_costs
-from dsgd.study.runner import study_folder as study_folder
 
 if TYPE_CHECKING:
     from dsgd.study.analysis import histories as histories
     from dsgd.study.analysis.loading import load_runs as load_runs
+    from dsgd.study.analysis.results import Key as Key
+    from dsgd.study.analysis.results import Measured as Measured
+    from dsgd.study.analysis.results import Results as Results
+    from dsgd.study.analysis.results import grid as grid
+    from dsgd.study.analysis.results import parts as parts
     from dsgd.study.answers import Verdicts as Verdicts
     from dsgd.study.claims import at_least as at_least
     from dsgd.study.claims import at_most as at_most
@@ -35,6 +20,21 @@ if TYPE_CHECKING:
     from dsgd.study.claims import more_than as more_than
     from dsgd.study.discovery import SettingsTraits as SettingsTraits
     from dsgd.study.discovery import StudyTraits as StudyTraits
+    from dsgd.study.runner import MARK as MARK
+    from dsgd.study.runner import Claim as Claim
+    from dsgd.study.runner import Figure as Figure
+    from dsgd.study.runner import Judged as Judged
+    from dsgd.study.runner import Report as Report
+    from dsgd.study.runner import Study as Study
+    from dsgd.study.runner import StudyError as StudyError
+    from dsgd.study.runner import Table as Table
+    from dsgd.study.runner import conduct as conduct
+    from dsgd.study.runner import find_study as find_study
+    from dsgd.study.runner import judge as judge
+    from dsgd.study.runner import list_studies as list_studies
+    from dsgd.study.runner import settings_of as settings_of
+    from dsgd.study.runner import study_costs as study_costs
+    from dsgd.study.runner import study_folder as study_folder
     from dsgd.study.splits import own_split as own_split
     from dsgd.study.sweeps.sweep import sweep as sweep
     from dsgd.study.sweeps.tune import Tuned as Tuned

@@ -10,7 +10,8 @@ import numpy as np
 import pytest
 
 import dsgd
-from dsgd.cli.results.report import made, record_of
+from dsgd.cli.results.report import record_of
+from dsgd.cli.results.run_page import made
 from dsgd.cli.results.sweep_tables import csv_of_runs
 from dsgd.reports import network
 from dsgd.reports.comparison import comparison

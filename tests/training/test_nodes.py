@@ -13,7 +13,8 @@ from torch import nn
 from torch.utils.data import TensorDataset
 
 import dsgd
-from dsgd.cli.results.report import made, record_of
+from dsgd.cli.results.report import record_of
+from dsgd.cli.results.run_page import made
 from dsgd.data import Dirichlet, HeldOut, LabelNoise, LongTail, Shards, from_torch, per_replica, with_validation
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.errors import InputError

@@ -9,7 +9,6 @@ from collections import Counter
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-import networkx as nx
 import numpy as np
 
 from topologies.arguments import InputError
@@ -17,6 +16,8 @@ from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Hashable, Mapping, Sequence
+
+    import networkx as nx
 
 WeightedEdge = tuple[int, int, Any]  # sender, receiver, and the weight as it was given; None if it is missing
 
@@ -111,6 +112,8 @@ class NamedEdges:
 
         Self-loops and parallel edges are dropped. Raise ValueError for too many nodes or edges.
         """
+        import networkx as nx
+
         n = len(self.names)
         if not 1 <= n <= MAX_NODES:
             raise wrong_node_count(n)
@@ -263,6 +266,11 @@ def shown(name: object) -> str:
     if not text.isprintable():
         text = "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
     return text if len(text) <= LONGEST_NAME else f"{text[: LONGEST_NAME - 3]}..."
+
+
+def label(names: Sequence[str], node: int) -> str:
+    """Return a node's index for a message, with its name if it has one, as in "2 (Tokyo)"."""
+    return f"{node} ({shown(names[node])})" if node < len(names) else str(node)
 
 
 def are_numbered(names: Sequence[object]) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 from dsgd.cli import output
 from dsgd.cli.info.networks import networks_of, say_files
 from dsgd.cli.plugins import known_parts
-from dsgd.cli.results.run_status import is_program_sweep, kind_of
+from dsgd.cli.results.folder_kinds import is_program_sweep, kind_of
 from dsgd.config import ConfigError, load_config
 from dsgd.recording.stored.opening import stored_settings
 from dsgd.recording.timing import clock, network_name, timeline_in

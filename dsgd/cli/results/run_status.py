@@ -17,6 +17,7 @@ from typing import Any
 
 from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.plugins import recorded_options
+from dsgd.cli.results.folder_kinds import kind_of
 from dsgd.cli.results.next_commands import argument, rebuildable_requests, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
@@ -50,7 +51,6 @@ from dsgd.study.job_kinds import KINDS
 from dsgd.study.run_store import (
     RESULTS,
     is_only_tuned,
-    is_sweep,
     is_tuning_run,
     job_kind,
     listed_runs,
@@ -66,13 +66,6 @@ DEEPEST = 4  # levels below the listed folder
 WRITTEN = (SUMMARY, SWEEP, EQUIVALENCE, METRICS)  # files whose age is that of the folder
 
 Facts = dict[str, Any]
-
-
-def kind_of(folder: Path) -> str | None:
-    """Return "run" or the kind of job for a folder that dsgd wrote; None also for a sweep of a Python program."""
-    if has_config(folder):
-        return "run"
-    return None if is_program_sweep(folder) else job_kind(folder)
 
 
 def listed(root: Path) -> list[Facts]:
@@ -204,11 +197,6 @@ def _of_runs(folder: Path) -> Facts:
     states = [run.state for run in read_store(folder).runs if not run.replaced]
     status = "running" if "running" in states else "ok" if {*states} <= {*RESULTS} else "unfinished"
     return {"status": status, "runs": len(states), "metrics": {}}
-
-
-def is_program_sweep(folder: Path) -> bool:
-    """True for a folder of `dsgd.sweep`, which has no file of its own: an index, or runs that are named by digests."""
-    return not (folder / SWEEP).is_file() and is_sweep(folder)
 
 
 def _is_digest(run: Path) -> bool:

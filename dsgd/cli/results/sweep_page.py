@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
-from dsgd.cli.results.runs import spelled
 from dsgd.diagnosis import count_symptoms
 from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, main_columns, number_in
 from dsgd.recording.stored.comparable import comparable_records
@@ -34,11 +33,11 @@ from dsgd.storage.run_record import Record, flat
 from dsgd.study.analysis.arms import SEED, Arms, arms_of, value_text
 from dsgd.study.analysis.first_seeds import lowest_seeds
 from dsgd.study.analysis.loading import run_label
-from dsgd.study.analysis.networks import without_networks
 from dsgd.study.analysis.outcomes import diverged, in_print, outcome
 from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
 from dsgd.study.analysis.results import Results
 from dsgd.study.analysis.tuning_scores import tuning_table
+from dsgd.study.analysis.untimed import without_networks
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -122,7 +121,9 @@ def _setup(records: Sequence[Record], arms: Arms) -> Table:
             if isinstance(value := configs[runs[0]].get(name), dict):
                 value = {k.removesuffix(".name"): v for k, v in flat(value).items() if not is_opaque(f"{name}.{k}")}
             if value is not None:
-                rows.append(({"task": "data", "topology": "graph"}.get(name, name), spelled(value), _named(runs, arms)))
+                rows.append(
+                    ({"task": "data", "topology": "graph"}.get(name, name), output.spelled(value), _named(runs, arms))
+                )
     rows.append(("project commit", project_in(record.environment for record in records), ""))
     return Table("Setup", ("setting", "value", "runs"), rows)
 

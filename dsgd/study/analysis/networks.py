@@ -13,7 +13,7 @@ from dsgd.reports.part_names import NETWORK, part_name
 from dsgd.storage.run_folder import jsonable, read_config
 from dsgd.storage.run_record import Record, read_record
 from dsgd.study.analysis.keys import Key
-from dsgd.targets import SECONDS
+from dsgd.study.analysis.untimed import without_networks
 from dsgd.training.settings.description import describe
 from dsgd.training.settings.named_network import computing_time
 from topologies import NETWORKS
@@ -66,24 +66,6 @@ def on_networks(
             timed[new] = timed_rows(histories[old], timeline_in(records[old], network, recorded[old][1]))
             folders[new], names[new] = recorded[old], NetworkLabel(name, computing_time(network))
     return timed, folders, names
-
-
-def without_networks(histories: Mapping[Key, History]) -> dict[Key, Key]:
-    """Return one of all runs that differ only in their network, with its key without the network's settings.
-
-    The keys stay as they are if their `network` stands for more than the clock, such as failing links.
-    """
-    shorter = {key: key.without_part(NETWORK) for key in histories}
-    first: dict[Key, Key] = {}
-    for key, short in shorter.items():
-        if _untimed(histories[first.setdefault(short, key)]) != _untimed(histories[key]):
-            return {key: key for key in histories}
-    return {key: short for short, key in first.items()}
-
-
-def _untimed(rows: History) -> str:
-    """Return the measurements without the seconds, as a text, in which NaN equals NaN."""
-    return repr([{name: value for name, value in row.items() if name != SECONDS} for row in rows])
 
 
 def record_on(record: Record, network: Any) -> Record:

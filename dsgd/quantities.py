@@ -13,7 +13,6 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Container, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -186,6 +185,7 @@ def number_in(value: Any) -> float | None:
     """Return a finite number, or None for anything else."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
-    with suppress(OverflowError):
+    try:
         return float(value) if math.isfinite(value) else None
-    return None
+    except OverflowError:
+        return None

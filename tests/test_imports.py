@@ -7,11 +7,16 @@ from pathlib import Path
 
 import pytest
 
+import dsgd
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[1]
 HEAVY = {"torch", "ray", "matplotlib", "sklearn", "jinja2", "cvxpy"}
 COMPILER = {"torch._dynamo", "sympy"}  # of torch: a second and more
+PACKAGES = ("algorithms", "backends", "config", "data", "ensemble.kernels", "gossip", "gradients", "metrics", "models")
+TRAINING = {"torch", "scipy", "networkx", "dsgd.training.engine", "dsgd.training.run", "dsgd.study.runner"}
+TRAINING |= {f"dsgd.{package}" for package in PACKAGES}
 ROOMS = """
 import importlib, pkgutil, dsgd.data, dsgd.models
 for room in (dsgd.data, dsgd.models):
@@ -75,6 +80,23 @@ loaded = sorted(sys.modules.keys() & {{"scipy", "networkx", "dsgd.training.run",
 for words in {readers}:
     assert main(words.split()) == 0, words
 print(loaded)
+"""
+    assert run_python(code).splitlines()[-1] == "[]"
+
+
+@pytest.mark.parametrize("origin", ["command", "program"])
+def test_a_sweep_is_tabulated_plotted_and_reported_without_training_code(origin, dsgd_command, own_parts):
+    if origin == "command":
+        sweep = "run task=digits n=4 steps=2 topology=ring,complete seed=0,1 --out sweep"
+        assert dsgd_command(*sweep.split())[0] == 0
+    else:
+        dsgd.sweep(task="least_squares", n=4, steps=2, algorithm=["consensus", "d2"], seed=[0, 1], out="sweep")
+    code = f"""
+import sys
+from dsgd.cli import main
+for words in ["table sweep", "plot sweep --out curves.svg", "report sweep", "compare sweep"]:
+    assert main(words.split()) == 0, words
+print(sorted(sys.modules.keys() & {TRAINING}))
 """
     assert run_python(code).splitlines()[-1] == "[]"
 

@@ -31,6 +31,8 @@ from dsgd.introspection.user_frames import USER_FILES, is_debugging, place_of, t
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 
+READING = {"runs", "show", "report", "compare", "plot", "table"}
+
 
 def told(error: BaseException) -> tuple[int, Sequence[str]]:
     """Return the exit status and the message lines for an error."""
@@ -195,6 +197,9 @@ def script() -> None:
     _print_any_character()
     _show_warnings_once()
     keep_freed_memory()
+    if READING.intersection(sys.argv[1:2]):
+        # Nearly all that these commands import and read stays to their end. A training has tensors to free soon.
+        gc.set_threshold(100_000)
     status = main()
     if status in (INTERRUPTED, TERMINATED):
         sys.stdout.flush()

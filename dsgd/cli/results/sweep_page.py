@@ -121,9 +121,8 @@ def _setup(records: Sequence[Record], arms: Arms) -> Table:
             if isinstance(value := configs[runs[0]].get(name), dict):
                 value = {k.removesuffix(".name"): v for k, v in flat(value).items() if not is_opaque(f"{name}.{k}")}
             if value is not None:
-                rows.append(
-                    ({"task": "data", "topology": "graph"}.get(name, name), output.spelled(value), _named(runs, arms))
-                )
+                shown_name = {"task": "data", "topology": "graph"}.get(name, name)
+                rows.append((shown_name, output.spelled(value), _named(runs, arms)))
     rows.append(("project commit", project_in(record.environment for record in records), ""))
     return Table("Setup", ("setting", "value", "runs"), rows)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import warnings
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
@@ -34,7 +35,7 @@ from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, dive
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from dsgd.study.analysis.histories import History
     from dsgd.study.analysis.keys import Key, selectors
@@ -119,13 +120,14 @@ def panels(
     lines, across = arms.ordered(row), [(values, network) for values in arms.ordered(col) for network in split]
     wrap = len(across) if row or not col else math.ceil(len(across) / math.ceil(len(across) / MOST_ACROSS))
     height, groups = len(lines) * math.ceil(len(across) / wrap), arms.groups([*row, *col])
+    outcomes = _outcomes_of(arms, look)
     found: list[Panel] = []
     for number, column in enumerate(shown):
         parts = []
         for cell, (line, (values, network)) in enumerate(product(lines, across)):
             if not (runs := [run for run in groups.get((*line, *values), ()) if network in (None, names[run])]):
                 continue
-            one = panel(results, column, x, look, runs, [*row, *col, *telling])
+            one = panel(results, column, x, look, runs, [*row, *col, *telling], outcomes)
             others = map(named_value, said, arms.values(runs[0], said))
             title = ", ".join(filter(None, [*_facet_names(arms, look, runs[0]), *others]))
             title = title or ", ".join(f"{name} = {unset(name)}" for name in (*row, *col))
@@ -220,11 +222,13 @@ def panel(
     look: Look | None = None,
     only: Collection[int] | None = None,
     apart: Sequence[str] = (),
+    outcomes: Callable[[str], Outcome] | None = None,
 ) -> Panel:
     """Plot a column against `x`: the step, another column, or a setting in which the runs differ.
 
     Runs that differ in the seed alone become one curve, their mean with a band. Against a setting the last values are
     plotted. A panel among several has `only` the runs of these numbers; the settings `apart` tell the panels apart.
+    The panels of a figure share their `outcomes`.
 
     Raises:
         InputError: No run has such a column or setting.
@@ -234,8 +238,9 @@ def panel(
     over_setting = _is_setting(results, x)
     setting = x if over_setting else ""
     arms = arms_of(results, **look.settings, x=[x] if over_setting else [])
-    percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
-    y = outcome(arms.histories, column, percent)
+    if outcomes is None:
+        outcomes = _outcomes_of(arms, look)
+    y = outcomes(column)
 
     # Colours and dashes are given out over all runs, so that all panels have the same.
     named = replace(arms, names=[name for name in arms.names if name not in apart])
@@ -247,7 +252,7 @@ def panel(
         along = None
         points, ticks, wide = _over_setting(arms, curves, y, x)
     else:
-        along = outcome(arms.histories, x, percent)
+        along = outcomes(x)
         points, ticks, wide = _over_column(arms, curves, y, along), (), ""
 
     series, counts = [], {}
@@ -274,6 +279,12 @@ def panel(
         over_setting=over_setting,
         far=_far_seeds(arms, curves, y, facets, setting),
     )
+
+
+def _outcomes_of(arms: Arms, look: Look) -> Callable[[str], Outcome]:
+    """Return `outcome` for these runs. It reads all their rows, so it does that only once for each column."""
+    percent = look.percent if isinstance(look.percent, bool) else listed(look.percent)
+    return cache(partial(outcome, arms.histories, percent=percent))
 
 
 def _hidden_settings(keys: Collection[Key], arms: Arms) -> set[str]:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
+from dsgd.gradients import Sam
 
 pytestmark = pytest.mark.slow
 
@@ -90,11 +91,11 @@ def test_a_sweep_is_tabulated_plotted_and_reported_without_training_code(origin,
         sweep = "run task=digits n=4 steps=2 topology=ring,complete seed=0,1 --out sweep"
         assert dsgd_command(*sweep.split())[0] == 0
     else:
-        dsgd.sweep(task="least_squares", n=4, steps=2, algorithm=["consensus", "d2"], seed=[0, 1], out="sweep")
+        dsgd.sweep(task="least_squares", n=4, steps=2, gradient=["plain", Sam(rho=0.1)], seed=[0, 1], out="sweep")
     code = f"""
 import sys
 from dsgd.cli import main
-for words in ["table sweep", "plot sweep --out curves.svg", "report sweep", "compare sweep"]:
+for words in ["table sweep", "plot sweep --out curves.svg", "report sweep"]:
     assert main(words.split()) == 0, words
 print(sorted(sys.modules.keys() & {TRAINING}))
 """

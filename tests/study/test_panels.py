@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 
 from dsgd.errors import InputError, cut
+from dsgd.quantities import Quantity
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
+from dsgd.study.analysis import outcomes
 from dsgd.study.analysis.panels import Look, panel, panels
 
 
@@ -237,3 +239,16 @@ def test_a_long_list_of_columns_is_cut_between_names():
 
 def test_a_seed_without_metrics_does_not_erase_the_curve():
     assert panel({Key(seed=0): [{"step": 1, "loss": 2.0}], Key(seed=1): []}, "loss").series[0].y == [2.0]
+
+
+def test_the_histories_are_not_scanned_again_for_each_panel(monkeypatch):
+    scanned = []
+    monkeypatch.setattr(outcomes, "quantity_in", lambda runs, column: scanned.append(column) or Quantity())
+
+    def scans_for(sizes):
+        scanned.clear()
+        results = Results({Key(n=n, seed=0): history("ring", n, 0) for n in sizes})
+        assert len(panels(results, ["loss"], "step", Look(col="n"))) == len(sizes)
+        return len(scanned)
+
+    assert scans_for(range(2, 8)) == scans_for([2, 3]) > 0

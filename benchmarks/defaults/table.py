@@ -79,7 +79,7 @@ def chosen_jobs(groups: dict[str, dict[str, Job]], names: Sequence[str]) -> dict
     choices = dict(groups)
     for group in groups.values():
         choices |= {name: {name: job} for name, job in group.items()}
-    chosen = {}
+    chosen: dict[str, Job] = {}
     for name in names or groups:
         chosen |= choices[name]
     return chosen

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from dsgd import cli
-from dsgd.cli.results import report
+from dsgd.cli.results import report, run_page
 from dsgd.cli.results.browser import NAMES, OFFLINE, QUIET
 from dsgd.config import load
 from dsgd.config.overrides import with_overrides
@@ -124,7 +124,7 @@ def test_tables_as_csv_hold_every_digit(dsgd_command, folder):
 @pytest.mark.usefixtures("undrawn", "without_curves")
 def test_the_page_has_the_runs_command_and_the_details_of_events(folder):
     RunFolder(folder).event("moved", sentence="Moved.", by=3)
-    made = report.made(report.record_of(folder))
+    made = run_page.made(report.record_of(folder))
     said = shlex.split(made.command)
     assert said[:2] == ["dsgd", "run"]
     assert load(None, said[2:]) == load(folder / "config.yaml")

@@ -81,6 +81,17 @@ def mean_squared_error(outputs: Tensor, y: Tensor) -> Tensor:
     return squares.squeeze(-1) if squares.shape[-1] == 1 else squares.mean(dim=-1)  # a mean of one takes three passes
 
 
+def squared_loss(criterion: object, errors: Tensor, weights: Tensor | None) -> tuple[Tensor, Tensor]:
+    """Return the loss (rows,) of one of the `REGRESSIONS`, and half its derivative by the errors (rows, outputs, B).
+
+    The loss is the mean over the examples, or with `weights` (rows, B) their weighted sum.
+    """
+    rows, outputs, examples = errors.shape
+    factor = (0.5 if criterion == HALF_SQUARED else 1) / outputs
+    weighted = errors * (factor / examples if weights is None else factor * weights.unsqueeze(1))
+    return weighted.reshape(rows, 1, -1).bmm(errors.reshape(rows, -1, 1)).view(rows), weighted
+
+
 def signs(y: Tensor, like: Tensor) -> Tensor:
     """Convert labels 0 and 1 to -1 and +1, in the dtype of `like`."""
     return (2 * y - 1).to(like.dtype)

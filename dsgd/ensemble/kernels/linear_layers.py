@@ -11,11 +11,12 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.alignment import aligned
-from dsgd.ensemble.allocator import new_matrix
+from dsgd.ensemble.allocator import is_large, new_matrix
+from dsgd.ensemble.kernels.criteria import REGRESSIONS, squared_loss
 from dsgd.ensemble.kernels.interface import RowFunction
 from dsgd.ensemble.kernels.module_copies import is_plain
 from dsgd.ensemble.params import Params
-from dsgd.ensemble.threads import over_parts
+from dsgd.ensemble.threads import over_parts, thread_count
 from dsgd.errors import InputError
 
 if TYPE_CHECKING:
@@ -51,6 +52,22 @@ def flattens_first(module: nn.Module) -> bool:
     return isinstance(next(module.children()), nn.Flatten)
 
 
+def only_layer(network: RowFunction) -> str | None:
+    """Return the name of the linear layer that makes up a module on the CPU; None for any other."""
+    from torch import nn
+
+    chain = chain_of(network.module) if network.way == "stacked" else None
+    if chain is None:
+        return None
+    layers = [(name, layer) for name, layer in chain if type(layer) is not nn.Flatten]
+    return layers[0][0] if len(layers) == 1 and type(layers[0][1]) is nn.Linear else None
+
+
+def is_least_squares(network: RowFunction) -> bool:
+    """True for a linear regression with the squared error, on the CPU."""
+    return network.targets == "numbers" and network.criterion in REGRESSIONS and only_layer(network) is not None
+
+
 def _is_known(layer: nn.Module) -> bool:
     from torch import nn
 
@@ -67,6 +84,7 @@ class Stacked:
         if chain is None:
             raise InputError("the module is no chain of linear layers and pointwise activations; take vmapped")
         self.network, self.chain = network, chain
+        self.is_least_squares = is_least_squares(network)
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         return self._outputs(p, x.expand(p.rows, *x.shape) if shared else x, None)
@@ -80,6 +98,8 @@ class Stacked:
 
         if shared:
             x, y = x.expand(p.rows, *x.shape), y.expand(p.rows, *y.shape)
+        if self.is_least_squares and thread_count() == 1 and not is_large(p.matrix) and not is_large(y):
+            return self._least_squares(p, x, y, weights)
         losses, grads = p.matrix.new_empty(p.rows), new_matrix(p.rows, p.matrix)
 
         def take(start: int, stop: int) -> None:
@@ -99,6 +119,9 @@ class Stacked:
         """Write the gradients into `into` and return the loss (rows,)."""
         import torch
 
+        if self.is_least_squares:
+            loss, into.matrix[:] = self._least_squares(p, x, y, weights)
+            return loss
         with torch.enable_grad():
             # A tensor that every layer depends on: autograd does not differentiate the parameters themselves.
             token = p.matrix.new_zeros((), requires_grad=True)
@@ -106,6 +129,21 @@ class Stacked:
             total = losses.mean(dim=1) if weights is None else (losses * weights).sum(dim=1)
             torch.autograd.grad(total.sum(), token, allow_unused=True)
         return total.detach()
+
+    def _least_squares(self, p: Params, x: Tensor, y: Tensor, weights: Tensor | None) -> tuple[Tensor, Tensor]:
+        """Return loss and gradient of a linear regression in closed form: autograd would take most of a small step."""
+        import torch
+
+        x = x.flatten(2)
+        weight, *bias = [p[name] for name in p.layout.names]
+        errors = torch.baddbmm(y.mT.to(x.dtype), weight, x.mT, beta=-1)  # (rows, outputs, B)
+        if bias:
+            errors += bias[0].unsqueeze(2)
+        loss, weighted = squared_loss(self.network.criterion, errors, weights)
+        grads = torch.baddbmm(weight, weighted, x, beta=0, alpha=2).view(p.rows, -1)
+        if bias:
+            grads = torch.cat([grads, 2 * weighted.sum(dim=2)], dim=1)
+        return (loss.detach(), grads.detach()) if grads.requires_grad else (loss, grads)
 
 
 def _through(chain: Chain, p: Params, x: Tensor, into: tuple[Tensor, Params] | None) -> Tensor:

@@ -62,6 +62,7 @@ class Sampler:
         batch_size: The examples of a replica's mini-batch, B.
         seed: The run's seed.
         weights: The weight of each example (N,), by which a replica draws within its share; None for epochs.
+        in_order: True to leave the shards unshuffled, so that all steps are alike. It needs `takes_whole_shards`.
     """
 
     examples: int
@@ -70,6 +71,7 @@ class Sampler:
     batch_size: int
     seed: int
     weights: Weights | None = None
+    in_order: bool = False
     _latest: dict[int, Indices] = field(default_factory=dict, init=False, repr=False)
     _epochs: Epochs = field(default_factory=dict, init=False, repr=False)
 
@@ -91,6 +93,11 @@ class Sampler:
     def smallest(self) -> int:
         """Return the number of examples in the smallest mini-batch."""
         return min([self.batch_size, *map(len, self.shards or ())])
+
+    @property
+    def takes_whole_shards(self) -> bool:
+        """True if each mini-batch has every example of its replica's shard."""
+        return self.shards is not None and self.weights is None and max(map(len, self.shards)) <= self.batch_size
 
     def indices(self, step: int) -> Indices:
         """Return the indices of a step's training examples, (n, batch_size), as a view of the chunk's table."""
@@ -177,6 +184,9 @@ def _drawn(source: Sampler, start: int, stop: int) -> Indices:
     table = np.empty((stop - start, n, B), np.int64)
     for replica, shard in enumerate(source.shards):
         size = source.size_of(replica)
+        if source.in_order:
+            table[:, replica] = np.resize(shard, B)
+            continue
         stream = passes(len(shard), start * size, stop * size, source.seed, "batches", replica)
         table[:, replica] = shard[stream].reshape(-1, size)[:, np.arange(B) % size]
     return table

@@ -206,13 +206,19 @@ class Feed:
 
     def examples(self, step: int) -> tuple[Tensor, Tensor]:
         """Return each replica's inputs (rows, B, ...) and labels (rows, B) of this step."""
+        if self.sampler.in_order:
+            return self._whole_shards
         with Spending("data"):
-            if self.lazy:
-                x, y = self._read(self.lazy, step)
-            else:
-                indices = self._indices(step)
-                x, y = _rows(self.x, indices), _rows(self.y, indices)
+            x, y = self._read(self.lazy, step) if self.lazy else self._gather(step)
             return self.augment(x, y, self.rows, step) if self.augment else (x, y)
+
+    def _gather(self, step: int) -> tuple[Tensor, Tensor]:
+        indices = self._indices(step)
+        return _rows(self.x, indices), _rows(self.y, indices)
+
+    @cached_property
+    def _whole_shards(self) -> tuple[Tensor, Tensor]:
+        return self._gather(0)
 
     def _read(self, lazy: Steps, step: int) -> tuple[Tensor, Tensor]:
         inputs, labels = lazy.of(self.rows, step)
@@ -283,13 +289,20 @@ class Feeds:
 
     def batch(self, network: Network, step: int) -> Batch:
         """Return each row's mini-batch of this step."""
+        batch = Batch(network, *(self._whole_shards or self._gather(step)))
+        return batch if self._scale is None else _weighted(batch, self._scale)
+
+    def _gather(self, step: int) -> tuple[Tensor, Tensor]:
         chunk, row = divmod(step, self.feeds[0][0].sampler.chunk_steps)
         with Spending("data"):
             if self._latest is None or self._latest[0] != chunk:
                 self._latest = chunk, self._table(chunk)
             indices = self._latest[1][row]
-            batch = Batch(network, _rows(self.x, indices), _rows(self.y, indices))
-        return batch if self._scale is None else _weighted(batch, self._scale)
+            return _rows(self.x, indices), _rows(self.y, indices)
+
+    @cached_property
+    def _whole_shards(self) -> tuple[Tensor, Tensor] | None:
+        return self._gather(0) if all(feed.sampler.in_order for feed, _ in self.feeds) else None
 
     def _table(self, chunk: int) -> Tensor:
         tables = [feed.sampler.table(chunk)[:, list(feed.rows)] + start for feed, start in self.feeds]

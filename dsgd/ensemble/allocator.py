@@ -29,21 +29,21 @@ _WHOLE: ContextVar[tuple[int, int]] = ContextVar("whole", default=(0, 0))  # the
 def new_matrix(rows: int, like: Tensor) -> Tensor:
     """Return an uninitialised matrix (rows, d) of the dtype and on the device of `like` (..., d).
 
-    On the CPU the memory is NumPy's, which asks for huge pages.
+    On the CPU the memory of a large one is NumPy's, which asks for huge pages.
     """
     import torch
 
     d = like.shape[-1]
-    if like.is_cuda or like.is_meta:
-        return like.new_empty(rows, d)
     size = rows * d * like.element_size()
     most, row = _WHOLE.get()
-    block = _block((max(size, most * row) if size == rows * row else size) + ALIGNMENT)
+    block_size = (max(size, most * row) if size == rows * row else size) + ALIGNMENT
+    if block_size < LARGE or like.is_cuda or like.is_meta:
+        return like.new_empty(rows, d)
+    block = _block(block_size)
     start = -block.ctypes.data % ALIGNMENT
     aligned = block[start : start + size]
-    if block.size >= LARGE:
-        # Torch holds this very array as long as a tensor uses it; NumPy's views of it would hold the block alone.
-        weakref.finalize(aligned, _take_back, block).atexit = False
+    # Torch holds this very array as long as a tensor uses it; NumPy's views of it would hold the block alone.
+    weakref.finalize(aligned, _take_back, block).atexit = False
     return torch.from_numpy(aligned).view(like.dtype).view(rows, d)
 
 
@@ -68,12 +68,10 @@ def forget_freed() -> None:
 
 
 def _block(size: int) -> Block:
-    if size >= LARGE:
-        if size not in _FREED:
-            _FREED.clear()
-        freed = _FREED.setdefault(size, [])
-        with suppress(IndexError):
-            return freed.pop()
+    if size not in _FREED:
+        _FREED.clear()
+    with suppress(IndexError):
+        return _FREED.setdefault(size, []).pop()
     return _new_block(size)
 
 

@@ -179,10 +179,19 @@ def _refusal(name: str) -> str:
 def _method(name: str) -> Callable[..., Any]:
     """Return a tensor's method for vectors."""
 
-    def method(*args: Any, **kwargs: Any) -> Any:
+    def method(vector: Elementwise[Any], /, *args: Any, **kwargs: Any) -> Any:
         import torch
 
-        return _apply(getattr(torch.Tensor, name), args, kwargs)
+        function = getattr(torch.Tensor, name)
+        # The usual operands need none of the general rules, which take longer than a small matrix's arithmetic.
+        match args:
+            case () | (int() | float(),) if not kwargs:
+                return vector._result(function(vector.matrix, *args))
+            case (Elementwise() as other,) if not kwargs:
+                left, right = vector.matrix, other.matrix
+                longer = vector if left.shape[-1] >= right.shape[-1] else other
+                return longer._result(function(left, right))
+        return _apply(function, (vector, *args), kwargs)
 
     method.__name__ = name
     return method

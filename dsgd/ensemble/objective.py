@@ -261,7 +261,8 @@ class Batch:
 
     def in_step(self, during: Pass) -> Batch:
         """Return the objective in a step of the replicas."""
-        return replace(self, network=self.network.within(during))
+        network = self.network.within(during)
+        return self if network is self.network else replace(self, network=network)
 
 
 def batch_size_of(objective: Objective) -> int:
@@ -340,4 +341,5 @@ class Tilted:
         return self.inner.class_counts(of)
 
     def in_step(self, during: Pass) -> Tilted:
-        return replace(self, inner=self.inner.in_step(during))
+        inner = self.inner.in_step(during)
+        return self if inner is self.inner else replace(self, inner=inner)

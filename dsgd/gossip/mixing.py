@@ -8,6 +8,7 @@ shows the cost of each.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
@@ -154,7 +155,7 @@ def operator_of_blocks(ws: Sequence[Neighbours], like: Tensor) -> Mix:
 
     def mix(matrix: Tensor, plus: Scaled | None) -> Tensor:
         shaped = matrix.view(len(ws), n, d)
-        with arithmetic.unrounded_products():
+        with _unrounded(matrix):
             if plus is None:
                 return torch.bmm(blocks, shaped).view(-1, d)
             return torch.baddbmm(plus.params.matrix.view(len(ws), n, d), blocks, shaped, beta=plus.factor).view(-1, d)
@@ -196,13 +197,18 @@ def _selecting(w: Neighbours, like: Tensor) -> Mix:
 def _by_product(w: Tensor, matrix: Tensor, plus: Scaled | None) -> Tensor:
     import torch
 
-    with arithmetic.unrounded_products():
+    with _unrounded(matrix):
         if w.is_sparse_csr:
             out = _sparse_product(w, matrix)
             return out if plus is None else out.add_(plus.params.matrix, alpha=plus.factor)
         if plus is None:
             return w @ matrix
         return torch.addmm(plus.params.matrix, w, matrix, beta=plus.factor)
+
+
+def _unrounded(matrix: Tensor) -> AbstractContextManager[None]:
+    """Return the context for a product with W. Neither TF32 nor autocast touches float64."""
+    return nullcontext() if matrix.element_size() == 8 else arithmetic.unrounded_products()
 
 
 def _sparse_product(w: Tensor, matrix: Tensor) -> Tensor:

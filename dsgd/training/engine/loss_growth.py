@@ -24,7 +24,8 @@ class LossGrowth:
 
     def note(self, loss: Tensor) -> None:
         """Take a step's losses. A GPU finds a divergence steps later, so there a row keeps its last finite one."""
-        loss = loss.detach()  # that of a custom gradient method may have a graph
+        if loss.requires_grad:  # that of a custom gradient method may have a graph
+            loss = loss.detach()
         if self._losses is None:
             self._losses = loss, loss
             return

@@ -108,6 +108,12 @@ def way_of(rows: int, n: int, d: int, cuda: bool, dense: bool = True) -> Way:
     return "by_rows" if d >= LONG_ROW else "sparse"
 
 
+def may_use_spare(matrix: Tensor) -> bool:
+    """True if a mix of this matrix may write its result over a spare update. Products with small ones never do."""
+    rows, d = matrix.shape
+    return is_large(matrix) or way_of(rows, rows, d, cuda=False, dense=False) != "sparse"
+
+
 def mixed(w: Neighbours, matrix: Tensor, plus: Scaled | None) -> Tensor:
     """Return W `matrix` + plus, a new tensor (rows, d), for `matrix` (n, d) and `plus` (rows, d)."""
     return operator(w, matrix)(matrix, plus)

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.ensemble.kernels.criteria import squared_loss
 from dsgd.ensemble.kernels.interface import RowFunction
-from dsgd.ensemble.kernels.linear_layers import chain_of
+from dsgd.ensemble.kernels.linear_layers import is_least_squares, only_layer
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import thread_count, torch_threads
 
@@ -34,7 +35,7 @@ class InputGroups:
         """Sort the rows by their `groups` (rows,). Return None if these kernels do not suit the network, or not pay."""
         import torch
 
-        layer = _only_layer(network)
+        layer = only_layer(network)
         sizes = np.bincount(groups)
         size, count = sizes.max(), len(sizes)
         if layer is None or size * count > MOST_SLOTS_PER_ROW * len(groups):
@@ -62,8 +63,9 @@ class SharedInputs:
 
     def __init__(self, network: RowFunction, groups: InputGroups) -> None:
         self.network, self.groups = network, groups
-        layer = _only_layer(network)
+        layer = only_layer(network)
         self.weight, self.bias = f"{layer}.weight", f"{layer}.bias"
+        self.is_least_squares = is_least_squares(network)
 
     def logits(self, p: Params, x: Tensor, shared: bool) -> Tensor:
         return self.network.call.layout.with_both_classes(self._outputs(p, x))
@@ -73,28 +75,25 @@ class SharedInputs:
     ) -> tuple[Tensor, Tensor]:
         import torch
 
-        outputs = self._outputs(p, x).detach().requires_grad_()
+        loss, slopes = self._loss_and_slopes(self._outputs(p, x).detach(), y, weights)
+        grads = self.groups.bmm(slopes, x.flatten(2)).flatten(1)
+        if self.bias in p.layout.spans:
+            grads = torch.cat([grads, slopes.sum(dim=2)], dim=1)
+        return loss, grads
+
+    def _loss_and_slopes(self, outputs: Tensor, y: Tensor, weights: Tensor | None) -> tuple[Tensor, Tensor]:
+        """Return the loss (rows,), and its derivative by the outputs as (rows, outputs, B)."""
+        import torch
+
+        if self.is_least_squares:
+            loss, weighted = squared_loss(self.network.criterion, (outputs - y.to(outputs.dtype)).mT, weights)
+            return loss, weighted.mul_(2)
         with torch.enable_grad():
-            losses = self.network.criterion_of(self.network.call.layout.with_both_classes(outputs), y)
+            losses = self.network.criterion_of(self.network.call.layout.with_both_classes(outputs.requires_grad_()), y)
             total = losses.mean(dim=1) if weights is None else (losses * weights).sum(dim=1)
             (slopes,) = torch.autograd.grad(total.sum(), outputs)
-        grads = p.like(torch.empty_like(p.matrix))
-        grads[self.weight].copy_(self.groups.bmm(slopes.mT, x.flatten(2)))
-        if self.bias in p.layout.spans:
-            grads[self.bias].copy_(slopes.sum(dim=1))
-        return total.detach(), grads.matrix
+        return total.detach(), slopes.mT
 
     def _outputs(self, p: Params, x: Tensor) -> Tensor:
         outputs = self.groups.bmm(p[self.weight], x.flatten(2).mT).mT
         return outputs.add_(p[self.bias].unsqueeze(1)) if self.bias in p.layout.spans else outputs
-
-
-def _only_layer(network: RowFunction) -> str | None:
-    """Return the name of the linear layer that makes up a module on the CPU; None for any other."""
-    from torch import nn
-
-    chain = chain_of(network.module) if network.way == "stacked" else None
-    if chain is None:
-        return None
-    layers = [(name, layer) for name, layer in chain if type(layer) is not nn.Flatten]
-    return layers[0][0] if len(layers) == 1 and type(layers[0][1]) is nn.Linear else None

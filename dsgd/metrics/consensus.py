@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble import params as trees
 from dsgd.gossip.shared_part import shared_part
-from dsgd.metrics.metric import Snapshot, Values, check_every
+from dsgd.metrics.metric import Snapshot, StackSnapshot, Values, check_every
 from dsgd.metrics.peers import ALONE, Peers
 
 if TYPE_CHECKING:
     from torch import Tensor
 
-NUMBERS_AT_ONCE = 2**20
+NUMBERS_AT_ONCE = 2**17  # they stay in the cache of a core
+NUMBERS_AT_ONCE_ON_GPU = 2**20
 
 
 @dataclass(frozen=True)
@@ -41,7 +42,6 @@ class Consensus:
         matrix, peers = snapshot.params.matrix, snapshot.peers
         centre = peers.mean(matrix)
         squares = peers.joined(squared_distances(matrix, centre if peers.communicator else None))
-        trace = float(squares.mean())
         mean = snapshot.params.like(centre.to(matrix.dtype))
         apart = {name: mean - twin for name, twin in snapshot.twins.items()}
         distances: Values = {f"{name}_distance": float(trees.norm(offset)) for name, offset in apart.items()}
@@ -51,23 +51,33 @@ class Consensus:
             pairs = zip(part.columns(matrix, local=False), part.columns(centre, local=False), strict=True)
             each = [squared_distances(own, at if peers.communicator else None) for own, at in pairs if own.shape[1]]
             distances["shared_consensus_distance"] = float(peers.joined(sum(each[1:], each[0])).mean()) ** 0.5
-        every: list[float | None] = squares.sqrt().tolist()
-        return {"consensus_distance": trace**0.5, "trace_xi": trace, "replica_distances": every, **distances}
+        return _columns(squares[None])[0] | distances
+
+    def of_stack(self, stack: StackSnapshot) -> list[Values]:
+        """Return the columns of each run."""
+        return _columns(squared_distances(stack.params))
+
+
+def _columns(squares: Tensor) -> list[Values]:
+    """Return each run's columns, given the squared distances (runs, n) of its replicas from their mean."""
+    runs = zip(squares.mean(dim=1).tolist(), squares.sqrt().tolist(), strict=True)
+    return [{"consensus_distance": trace**0.5, "trace_xi": trace, "replica_distances": each} for trace, each in runs]
 
 
 def squared_distances(matrix: Tensor, mean: Tensor | None = None) -> Tensor:
-    """Return |w_j - mean|^2 of every row j, float64 of shape (n,), without a second copy of the matrix.
+    """Return |w_j - mean|^2 of every row j, float64 of shape (..., n), without a copy of the matrix (..., n, d).
 
-    The `mean` (1, d) is that of the rows, unless it is given.
+    The `mean` (..., 1, d) is that of the rows, unless it is given.
     """
     import torch
 
-    total = torch.zeros(matrix.shape[0], dtype=torch.float64, device=matrix.device)
-    width = max(1, NUMBERS_AT_ONCE // matrix.shape[0])
-    for start in range(0, matrix.shape[1], width):
-        block = matrix[:, start : start + width].double()
-        centre = block.mean(dim=0) if mean is None else mean[:, start : start + width]
-        total += (block - centre).square().sum(dim=1)
+    n, d = matrix.shape[-2:]
+    total = matrix.new_zeros(matrix.shape[:-1], dtype=torch.float64)
+    width = max(1, (NUMBERS_AT_ONCE_ON_GPU if matrix.is_cuda else NUMBERS_AT_ONCE) // n)
+    for start in range(0, d, width):
+        block = matrix[..., start : start + width].to(torch.float64, copy=True)
+        block -= block.mean(dim=-2, keepdim=True) if mean is None else mean[..., start : start + width]
+        total += block.mul_(block).sum(dim=-1)
     return total
 
 

@@ -272,6 +272,15 @@ class Metric(Protocol):
 
 
 @dataclass(frozen=True)
+class StackSnapshot:
+    """The parameters (runs, n, d) of runs that train together, after `step` steps, and the problem of each run."""
+
+    step: int
+    params: Tensor
+    problems: Sequence[ConvexProblem]
+
+
+@dataclass(frozen=True)
 class MetricTraits:
     """The optional attributes of a metric, with their defaults.
 
@@ -289,6 +298,9 @@ class MetricTraits:
         try_out: A method `(snapshot)` that does the metric's kind of work once, on two replicas and two examples,
             before the first step. It returns columns, or `{}`. If it raises, the run does not start.
         reads_losses: The metric needs `Snapshot.losses`. Each of its measurements starts the sums anew.
+        of_stack: A method `(stack)` that returns the metric's columns for each run of a `StackSnapshot`, as plain
+            numbers and lists. It replaces the call of the metric if all replicas are in one process, and the runs have
+            neither twins nor a setting that changes the plain step. A subclass does not inherit it.
     """
 
     check: Callable[[DataSet, nn.Module], None] | None = None
@@ -298,6 +310,7 @@ class MetricTraits:
     reads_rule: bool = False
     try_out: Callable[[Snapshot], Values] | None = None
     reads_losses: bool = False
+    of_stack: Callable[[StackSnapshot], list[Values]] | None = None
 
 
 def check_every(every: int | None) -> None:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import math
 import warnings
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
 from dsgd.ensemble.modules.tensors import layout_of, trained
 from dsgd.errors import InputError, KnobError, check_least
 from dsgd.metrics.consensus import squared_distances
-from dsgd.metrics.metric import Snapshot, Values, check_every
-from dsgd.metrics.numerics.convex_problem import NOT_LINEAR, linear_names
+from dsgd.metrics.metric import Snapshot, StackSnapshot, Values, check_every
+from dsgd.metrics.numerics.convex_problem import NOT_LINEAR, ConvexProblem, errors_at, linear_names
 from dsgd.quantities import OPTIMUM_COLUMNS
 
 if TYPE_CHECKING:
-    from torch import nn
+    from torch import Tensor, nn
 
     from dsgd.data.examples import DataSet
 
@@ -51,18 +52,27 @@ class Optimum:
     def __call__(self, snapshot: Snapshot) -> Values:
         matrix, peers = snapshot.params.matrix.double(), snapshot.peers
         mean = peers.mean(matrix)
-        consensus = float(peers.joined(squared_distances(matrix, mean)).mean())
+        squares = peers.joined(squared_distances(matrix, mean))
         if peers.rank:  # only the first worker has a history, and solves the problem
             return {}
         if snapshot.problem is None:
             raise KnobError("metrics", "got optimum for a snapshot without a run; expected it in a run's metrics")
-        minimum = snapshot.problem.minimum(self.weight_decay)
-        is_first = snapshot.step == 0 or self.every == 0
-        if is_first and minimum.ambiguity:
-            warnings.warn(
-                f"metrics: optimum measures the distance to the nearest minimizer. It is not unique, because "
-                f"{minimum.ambiguity}",
-                stacklevel=1,
-            )
-        distance, suboptimality = minimum.errors(mean[0])
-        return dict(zip(OPTIMUM_COLUMNS, (distance + consensus, distance, suboptimality), strict=True))
+        return self._columns(snapshot.step, [snapshot.problem], mean, squares[None])[0]
+
+    def of_stack(self, stack: StackSnapshot) -> list[Values]:
+        """Return the columns of each run."""
+        params = stack.params.double()
+        means = params.mean(dim=1, keepdim=True)
+        return self._columns(stack.step, stack.problems, means[:, 0], squared_distances(params, means))
+
+    def _columns(self, step: int, problems: Sequence[ConvexProblem], means: Tensor, squares: Tensor) -> list[Values]:
+        """Return each run's columns, given its mean (runs, d) and its replicas' squared distances (runs, n) from it."""
+        minima = [problem.minimum(self.weight_decay) for problem in problems]
+        if step == 0 or self.every == 0:
+            for ambiguity in filter(None, (minimum.ambiguity for minimum in minima)):
+                nearest = "optimum measures the distance to the nearest minimizer"
+                warnings.warn(f"metrics: {nearest}. It is not unique, because {ambiguity}", stacklevel=1)
+        distances, suboptimalities = errors_at(minima, means)
+        of_replicas = distances + squares.mean(dim=1)
+        runs = zip(of_replicas.tolist(), distances.tolist(), suboptimalities, strict=True)
+        return [dict(zip(OPTIMUM_COLUMNS, errors, strict=True)) for errors in runs]

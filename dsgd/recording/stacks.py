@@ -9,7 +9,7 @@ from __future__ import annotations
 import shutil
 import warnings
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dsgd.backends.groups import Environment, Outcome, Start
@@ -25,11 +25,12 @@ from dsgd.recording.stored.policy import FOUND_BY_KEY
 from dsgd.recording.trackers import known_ids, write_ids
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
-from dsgd.storage.run_folder import SUMMARY
+from dsgd.storage.run_folder import SUMMARY, WaitingRows
 from dsgd.training.provenance.fingerprint import digest_of
 from dsgd.training.provenance.own_parts import mutable_parts
 
 STACKED = "stacked"  # the event that names a run's stack
+SECONDS_BETWEEN_WRITES = 0.5  # of a stack's rows
 
 
 @dataclass(frozen=True)
@@ -93,6 +94,8 @@ class RecordedStack:
                         saved[index], steps[index] = older, step
 
         name = digest_of([member.path.name for member in self.members])[:12]
+        waiting = WaitingRows(SECONDS_BETWEEN_WRITES if len(self.members) > 1 else 0.0)
+        node_files: dict[object, bytes] = {}
         for index in (index for index in saved if steps[index] == step):
             member, facts = self.members[index], {"resumed_at": step} if step else {}
             if step:
@@ -106,8 +109,10 @@ class RecordedStack:
                     write_ids(folder.path, tracker_ids[index])
                 if len(self.members) > 1:
                     folder.event(STACKED, stack=name)
+            folder = replace(folder, waiting=waiting)
             recorder = Recorder(member.config, folder, self.wish, saved[index], label=member.label, **facts)
             recorder.keeper.in_stack_of = len(self.members)
+            recorder.node_files = node_files
             self._open[index] = recorder
             recorder.listen(self._left[index](step))
 

@@ -148,9 +148,9 @@ def flush_folder(folder: Path) -> None:
         os.close(opened)
 
 
-def write_atomically(path: Path, text: str) -> None:
+def write_atomically(path: Path, text: str | bytes) -> None:
     """Write `text` to `path`, completely or not at all."""
-    content = _encoded(text)
+    content = _encoded(text) if isinstance(text, str) else text
     with replacing(path, len(content)) as temporary:
         temporary.write_bytes(content)
 

@@ -57,7 +57,8 @@ def given_names(config: Mapping[str, Any], files: Collection[Path]) -> dict[str,
             names[text] = text if given in names.values() else given  # copies of two runs may have the same name
         return text
 
-    _changed(config, note)
+    if files:
+        _changed(config, note)
     return names
 
 

@@ -13,11 +13,12 @@ from dsgd.storage.run_state import RESULTS, state_of
 
 def check_log(path: Path, summary: Mapping[str, Any], rows: Sequence[Row]) -> None:
     """Raise ValueError if the log of a run that has ended lacks the last row that its summary names."""
-    steps = [_step(path / METRICS, *row) for row in enumerate(rows, start=1)]
+    log = path / METRICS
+    steps = [_step(log, *row) for row in enumerate(rows, start=1)]
     last = summary.get("metrics") if state_of(summary) in RESULTS else None
     if isinstance(last, dict) and "step" in last and last["step"] not in steps:
         got = f"a log that ends at step {steps[-1]}" if steps else "an empty log"
-        raise InputError(f"{path / METRICS}: got {got}; expected step {last['step']}, as in summary.json")
+        raise InputError(f"{log}: got {got}; expected step {last['step']}, as in summary.json")
 
 
 def is_complete(path: Path, summary: Mapping[str, Any]) -> bool:

@@ -87,7 +87,7 @@ class ConvexProblem:
         loss = self._loss_of_linear_outputs(places)
 
         shares = self._shares()
-        used = shares.nonzero().flatten()
+        used = slice(None) if shares.all() else shares.nonzero().flatten()  # a slice copies nothing
         x, y = _with_ones(self.x[used], places), self.y[used]
         decay = x.new_full((x.shape[1],), weight_decay)
         if not self.decays_bias:
@@ -157,10 +157,13 @@ def _agree(found: Tensor, expected: Tensor) -> bool:
 
 def _with_ones(x: Tensor, places: Tensor) -> Tensor:
     """Return flat inputs in float64, with a last column of ones if the model has a bias."""
-    from torch.nn.functional import pad
+    import torch
 
-    flat = x.reshape(len(x), -1).double()
-    return pad(flat, (0, places.shape[1] - flat.shape[1]), value=1.0)
+    flat = x.reshape(len(x), -1)
+    inputs = flat.new_empty(len(x), places.shape[1], dtype=torch.float64)
+    inputs[:, : flat.shape[1]] = flat
+    inputs[:, flat.shape[1] :] = 1
+    return inputs
 
 
 class Minimum:
@@ -169,7 +172,6 @@ class Minimum:
     def __init__(self, f: LinearLoss, places: Tensor) -> None:
         self.f, self.places = f, places
         self.at, self.flat = minimize(f)
-        self.value = f(self.at.w)
 
     @property
     def ambiguity(self) -> str:
@@ -181,16 +183,30 @@ class Minimum:
             return f"the softmax ignores a shift of all logits; {remedy} makes it unique"
         return ""
 
-    def errors(self, row: Tensor) -> tuple[float, float]:
-        """Return the squared distance of float64 parameters (d,) from the nearest minimizer, and f - f* there."""
-        w = row[self.places]
-        error = self.flat.removed_from(w - self.at.w)
-        distance = float(error.square().sum())
-        if self.f.quadratic and self.at.block is not None:
-            return distance, float((error @ self.at.block * error).sum()) / 2
-        suboptimality = self.f(w) - self.value
+    def suboptimality(self, w: Tensor, error: Tensor) -> float:
+        """Return f - f* at weights (outputs, inputs) that differ from the nearest minimizer by `error`."""
+        suboptimality = self.f(w) - self.at.value
         # A difference of losses ends in their rounding errors, where Taylor's formula is exact to many digits.
-        unresolved = UNRESOLVED * abs(self.value)
+        unresolved = UNRESOLVED * abs(self.at.value)
         if suboptimality <= unresolved:
             suboptimality = min(float((self.at.times(error) * error).sum()) / 2, unresolved)
-        return distance, suboptimality
+        return suboptimality
+
+
+def errors_at(minima: Sequence[Minimum], rows: Tensor) -> tuple[Tensor, list[float]]:
+    """Return each float64 row's squared distance (runs,) from the nearest minimizer of its run, and f - f* there.
+
+    The runs have one model and one loss.
+    """
+    import torch
+
+    first = minima[0]
+    weights = rows[:, first.places]
+    offsets = weights - torch.stack([minimum.at.w for minimum in minima])
+    each = [minimum.flat.removed_from(offset) for minimum, offset in zip(minima, offsets, strict=True)]
+    errors = torch.stack(each)
+    distances = errors.square().sum(dim=(1, 2))
+    if not first.f.quadratic or first.at.block is None:
+        return distances, [*map(Minimum.suboptimality, minima, weights, each)]
+    products = torch.stack([error @ minimum.at.block for minimum, error in zip(minima, each, strict=True)])
+    return distances, ((products * errors).sum(dim=(1, 2)) / 2).tolist()

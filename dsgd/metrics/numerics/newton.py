@@ -50,7 +50,7 @@ class LinearLoss:
 
 
 class Expansion:
-    """The gradient and the Hessian of f at the weights w. `damping` is added to each loss's second derivatives."""
+    """The value, gradient and Hessian of f at the weights w. `damping` is added to each loss's second derivatives."""
 
     def __init__(self, f: LinearLoss, w: Tensor, damping: float = 0.0) -> None:
         import torch
@@ -60,6 +60,7 @@ class Expansion:
             self._outputs = (f.x @ w.T).requires_grad_()
             total = f.shares @ f.losses(self._outputs)
             (self._slopes,) = torch.autograd.grad(total, self._outputs, create_graph=True)
+        self.value = float(total.detach() + (f.decay * w.square()).sum() / 2)
         self.gradient = self._slopes.detach().T @ f.x + f.decay * w
 
     def by_outputs(self, change: Tensor) -> Tensor:
@@ -74,6 +75,8 @@ class Expansion:
 
     def times(self, change: Tensor) -> Tensor:
         """Multiply a change of the weights by the Hessian."""
+        if self.f.quadratic and self.block is not None:
+            return change @ self.block
         return self.by_outputs(self.f.x @ change.T).T @ self.f.x + self.f.decay * change
 
     @cached_property
@@ -128,10 +131,11 @@ class FlatDirections:
         shifted = at.by_outputs(f.x.new_ones(len(f.x), f.outputs))
         self.shifts = f.outputs > 1 and bool(shifted.abs().max() < UNRESOLVED * at.curvatures.max())
 
-        x = f.x[:, self.undecayed]
-        lengths = x.norm(dim=0)
+        x = f.x[:, self.undecayed] if f.decay.any() else f.x
+        products = x.T @ x
+        lengths = products.diagonal().sqrt()
         lengths = lengths.where(lengths > 0, 1.0)
-        values, vectors = torch.linalg.eigh(x.T @ x / lengths.outer(lengths))
+        values, vectors = torch.linalg.eigh(products / lengths.outer(lengths))
         self.dependencies = torch.linalg.qr(vectors[:, values <= COLLINEAR * values.max()] / lengths[:, None]).Q
 
     def removed_from(self, change: Tensor) -> Tensor:
@@ -153,7 +157,7 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
     """
     at = Expansion(f, f.x.new_zeros(f.outputs, f.x.shape[1]))
     flat = FlatDirections(at)
-    size = abs(f(at.w))
+    size = abs(at.value)
     previous = math.inf
     for _ in range(MOST_STEPS):
         step = _newton_step(at, flat)
@@ -168,7 +172,10 @@ def minimize(f: LinearLoss) -> tuple[Expansion, FlatDirections]:
         damping = max(at.damping, NEGLIGIBLE) / length if length < 0.1 else at.damping / 4
         if decrease <= NEGLIGIBLE * size:
             damping = 0.0
+        before = at
         at, previous = Expansion(f, at.w + length * step, damping), decrease
+        if f.quadratic and damping == before.damping:  # the Hessian is the same everywhere
+            at.block = before.block
     raise KnobError("metrics", "got optimum with a loss on which Newton's method fails; expected a smooth convex loss")
 
 
@@ -178,7 +185,7 @@ def _check_bounded(at: Expansion, step: Tensor, size: float) -> None:
     # Near a minimum the steps vanish. On separable classes each still adds about 1 to some logit.
     if (f.x @ step.T).abs().max() > max(0.25, 1e-6 * float((f.x @ at.w.T).abs().max())):
         cause = "has no minimum, because a hyperplane separates a class or some of its examples"
-    elif abs(f(at.w)) < NEGLIGIBLE * size and (at.curvatures <= NEGLIGIBLE * f.shares).any():
+    elif abs(at.value) < NEGLIGIBLE * size and (at.curvatures <= NEGLIGIBLE * f.shares).any():
         cause = "is 0 on a whole region, as a squared hinge is on separable classes"
     else:
         return
@@ -212,7 +219,7 @@ def _newton_step(at: Expansion, flat: FlatDirections) -> Tensor:
 
 def _step_length(at: Expansion, step: Tensor, decrease: float, rounding: float) -> float:
     """Halve the length until f falls by a tenth of what its slope promises (Armijo's rule), or the step vanishes."""
-    value, length = at.f(at.w) + rounding, 1.0
+    value, length = at.value + rounding, 1.0
     while length > 1e-20 and not at.f(at.w + length * step) < value - 0.1 * length * decrease:
         length /= 2
     return length

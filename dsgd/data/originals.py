@@ -34,6 +34,8 @@ class Original:
         """Return the float64 numbers; with a warning the rounded ones, if their file has changed or is gone."""
         with suppress(OSError, ValueError):
             found = self.load()
+            if np.array_equal(found.astype(self.rounded.dtype), self.rounded):  # as is usual, at little cost
+                return found
             # Derived data were computed in float32, so they need not be the rounded originals to the bit.
             if found.shape == self.rounded.shape and np.allclose(found, self.rounded, rtol=1e-3, atol=1e-3):
                 return found
@@ -52,8 +54,9 @@ class Original:
 class SetAside:
     """An array that takes no memory until it is called for, unless it is small or no temporary file can be written."""
 
-    def __init__(self, array: Array) -> None:
-        self._array, self.sha256 = array, hashlib.sha256(np.ascontiguousarray(array).data).hexdigest()
+    def __init__(self, array: Array, sha256: str = "") -> None:
+        self._array = array
+        self.sha256 = sha256 or hashlib.sha256(np.ascontiguousarray(array).data).hexdigest()
         if array.nbytes > MOST_IN_MEMORY:
             # The file has no name, and lasts as long as its map.
             with suppress(OSError), tempfile.TemporaryFile() as file:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import math
-import os
-import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -30,7 +28,7 @@ from dsgd.recording.checkpoints import (
     size_of,
     step_of,
 )
-from dsgd.storage.files import ASIDE, FULL, flush_folder, remedy, room
+from dsgd.storage.files import FULL, remedy, room
 from dsgd.storage.manifest import MANIFEST, remove
 from dsgd.storage.mirror import Superseded, mirror_of
 from dsgd.storage.replica_files import SavedLeaves, write_replicas
@@ -203,24 +201,16 @@ class FolderKeeper:
         self.trained_names = world.ensemble.params.layout.names
         if self.has_last:  # the run was resumed from it
             return None
-        # Written beside the others, it would push the oldest of them out, although it may not stay.
-        aside = self.folder.path / f"last{ASIDE}{os.getpid()}"
         try:
             self.folder.flush()
-            written = save(aside, world, self.origin, self.elapsed(), write=write)
-            path.parent.mkdir(exist_ok=True)
-            remove(path)
-            written.rename(path)
-            flush_folder(path.parent)
-            self.damaged = [found for found in self.damaged if found.name != written.name]
+            save(self.folder.path, world, self.origin, self.elapsed(), write=write)
+            self.damaged = [found for found in self.damaged if found.name != path.name]
             self.upload()
         except (NotKept, OSError, StorageError) as error:
             would_stay = world.ensemble.params.matrix.nbytes <= 1e6 * self.keeping.final_state_mb
             if _number(error) in FULL and would_stay:
                 self.lost.add(FINAL_STATE)
             return None
-        finally:
-            shutil.rmtree(aside, ignore_errors=True)
         return path
 
     @property

@@ -80,6 +80,7 @@ def save(
 ) -> Path:
     """Write a checkpoint, then remove the damaged ones, and all but the newest three up to it.
 
+    A state after the last step may not stay, so it pushes no other one out.
     If workers hold the tensors, `write(file)` writes them, or returns the manifest's entries for their shards.
 
     Raises:
@@ -90,7 +91,7 @@ def save(
     path = path_of(run_folder, world.step)
     tensors = named_tensors(world)
     state = {"origin": dict(origin), "seconds": seconds, **_described(world)}
-    if numbers := recorded_identity(run_folder).numbers:
+    if not world.last and (numbers := recorded_identity(run_folder).numbers):
         state["numbers"] = numbers
     note = {"format": FORMAT, "versions": {"dsgd": __version__, "torch": torch.__version__}}
     try:
@@ -102,6 +103,8 @@ def save(
             (temporary / STATE).write_text(json.dumps(state, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise NotKept(f"checkpoint {not_written(path, error)}") from error
+    if world.last:
+        return path
     for bad in damaged:
         if bad != path:
             remove(bad)

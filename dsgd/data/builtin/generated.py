@@ -87,12 +87,13 @@ def examples_of(x: Numbers, y: npt.NDArray[Any], owners: npt.NDArray[np.int64] |
     examples = Examples(x.astype(np.float32), y.astype(np.float32) if "y" in originals else y, owners)
     digest = digest_of(examples)
     for name, numbers in originals.items():
-        original = SetAside(numbers)
-        original.sha256 = digest  # the last bits depend on the CPU, and must not make it another run
+        original = SetAside(numbers, digest)  # the last bits depend on the CPU, and must not make it another run
         examples = examples.with_original(name, original)
     return examples
 
 
 def digest_of(examples: Examples) -> str:
     """Return the hash of the rounded inputs and labels."""
-    return hashlib.sha256(examples.x.tobytes() + examples.y.tobytes()).hexdigest()
+    digest = hashlib.sha256(np.ascontiguousarray(examples.x).data)
+    digest.update(np.ascontiguousarray(examples.y).data)
+    return digest.hexdigest()

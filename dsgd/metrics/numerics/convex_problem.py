@@ -208,5 +208,5 @@ def errors_at(minima: Sequence[Minimum], rows: Tensor) -> tuple[Tensor, list[flo
     distances = errors.square().sum(dim=(1, 2))
     if not first.f.quadratic or first.at.block is None:
         return distances, [*map(Minimum.suboptimality, minima, weights, each)]
-    products = torch.stack([error @ minimum.at.block for minimum, error in zip(minima, each, strict=True)])
+    products = torch.stack([minimum.at.times(error) for minimum, error in zip(minima, each, strict=True)])
     return distances, ((products * errors).sum(dim=(1, 2)) / 2).tolist()

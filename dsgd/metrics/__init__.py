@@ -14,7 +14,7 @@ from dsgd.metrics.gradient_noise import GradientNoise
 from dsgd.metrics.head_curvature import HeadCurvature
 from dsgd.metrics.landscape import Landscape
 from dsgd.metrics.merging import Merging
-from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, Values
+from dsgd.metrics.metric import Metric, MetricTraits, Snapshot, Split, StackSnapshot, Values
 from dsgd.metrics.numerics.equivalence import gradient_comparison
 from dsgd.metrics.numerics.hessian import Hessian, Spectrum, largest_ritz_value, top_eigenvalues, trace_samples
 from dsgd.metrics.optimum import Optimum
@@ -88,6 +88,7 @@ __all__ = [
     "SpectralDensity",
     "Spectrum",
     "Split",
+    "StackSnapshot",
     "StabilityEdge",
     "StepRule",
     "TokenLoss",

@@ -273,7 +273,13 @@ class Metric(Protocol):
 
 @dataclass(frozen=True)
 class StackSnapshot:
-    """The parameters (runs, n, d) of runs that train together, after `step` steps, and the problem of each run."""
+    """The runs that train together, for a metric's method `of_stack`.
+
+    Attributes:
+        step: The number of steps taken.
+        params: The parameters (runs, n, d).
+        problems: The function that each run minimizes.
+    """
 
     step: int
     params: Tensor

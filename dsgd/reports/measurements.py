@@ -131,9 +131,10 @@ def series(rows: Sequence[Mapping[str, Any]], column: Column, label: str, x: str
     def values(name: str) -> list[float | None]:
         return [number_in(row.get(name)) for row in measured]
 
-    ends = (values(column.low), values(column.high)) if column.low else (None, None)
+    low, high = (values(column.low), values(column.high)) if column.low else (None, None)
     places = [float(row[x]) for row in measured]
-    return Series(label, places, values(column.name), *ends, estimates=estimates_in([rows], column.name))
+    estimates = estimates_in([rows], column.name)
+    return Series(label, places, values(column.name), low, high, estimates=estimates)
 
 
 def estimates_in(runs: Sequence[Sequence[Row]], column: str, x: str = "step") -> Estimates:

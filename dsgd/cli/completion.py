@@ -47,7 +47,7 @@ def configurations(incomplete: str) -> list[str]:
 
 def folders(incomplete: str) -> list[str]:
     """Complete the folders of runs, sweeps and studies in runs/, and other folders."""
-    from dsgd.cli.results.folder_kinds import kind_of
+    from dsgd.study.run_store import kind_of
 
     inside = Path("runs").iterdir() if Path("runs").is_dir() else ()
     known = sorted(str(path) for path in inside if path.is_dir() and kind_of(path))

@@ -559,3 +559,15 @@ def _without_seed(run: StoredRun) -> str:
 
 def _differing(configs: Sequence[Mapping[str, Any]]) -> set[str]:
     return {name for config in configs for name in {**config, **configs[0]} if config.get(name) != configs[0].get(name)}
+
+
+def kind_of(folder: Path) -> str | None:
+    """Return "run" or the kind of job for a folder that dsgd wrote; None also for a sweep of a Python program."""
+    if has_config(folder):
+        return "run"
+    return None if is_program_sweep(folder) else job_kind(folder)
+
+
+def is_program_sweep(folder: Path) -> bool:
+    """True for a folder of `dsgd.sweep`, which has no file of its own: an index, or runs that are named by digests."""
+    return not (folder / SWEEP).is_file() and is_sweep(folder)

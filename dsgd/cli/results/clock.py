@@ -10,7 +10,6 @@ from typing import Any
 from dsgd.cli import output
 from dsgd.cli.info.networks import networks_of, say_files
 from dsgd.cli.plugins import known_parts
-from dsgd.cli.results.folder_kinds import is_program_sweep, kind_of
 from dsgd.config import ConfigError, load_config
 from dsgd.recording.stored.opening import stored_settings
 from dsgd.recording.timing import clock, network_name, timeline_in
@@ -18,6 +17,7 @@ from dsgd.reports.network_labels import NetworkLabel, computing_notes
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.run_folder import CONFIG, has_config
 from dsgd.storage.run_record import read_record
+from dsgd.study.run_store import is_program_sweep, kind_of
 from dsgd.targets import SECONDS
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.settings.description import describe

@@ -17,7 +17,6 @@ from typing import Any
 
 from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.plugins import recorded_options
-from dsgd.cli.results.folder_kinds import kind_of
 from dsgd.cli.results.next_commands import argument, rebuildable_requests, stored_command
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
@@ -53,6 +52,7 @@ from dsgd.study.run_store import (
     is_only_tuned,
     is_tuning_run,
     job_kind,
+    kind_of,
     listed_runs,
     read_requests,
     read_store,

@@ -93,7 +93,6 @@ class Stacked:
     def loss_and_grad(
         self, p: Params, x: Tensor, y: Tensor, shared: bool, weights: Tensor | None
     ) -> tuple[Tensor, Tensor]:
-
         if shared:
             x, y = x.expand(p.rows, *x.shape), y.expand(p.rows, *y.shape)
         if self.is_least_squares and thread_count() == 1 and not is_large(p.matrix) and not is_large(y):

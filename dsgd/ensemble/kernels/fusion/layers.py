@@ -156,11 +156,10 @@ def linear(places: Places, k: int, input: Tensor, weight: Tensor, bias: Tensor |
     dw, db = places.get(id(weight)), places.get(id(bias))
     has_usual_bias = bias is None or bias.shape == weight.shape[:2]
     has_places = bias is None or db is not None
-    if len(weight) == 1 or not has_usual_bias or torch.is_autocast_enabled(x.device.type):
-        outputs = _linear_by_autograd(k, x, weight, bias)
-    elif not torch.is_grad_enabled():
+    is_one_product = len(weight) > 1 and has_usual_bias and not torch.is_autocast_enabled(x.device.type)
+    if is_one_product and not torch.is_grad_enabled():
         outputs = product(_for_all(k, x), weight, bias)
-    elif dw and has_places:
+    elif is_one_product and dw and has_places:
         outputs = Product.apply(_for_all(k, x), weight, bias, dw, db, None)
     else:
         outputs = _linear_by_autograd(k, x, weight, bias)

@@ -53,9 +53,20 @@ def augmentation() -> None:
         print(f"{', '.join(names)}: {_ratio(partial(feed.examples, 0), step):.1%} of a step", flush=True)
 
 
+class GeluAndNorm(nn.Module):
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        x = 0.5 * x * (1 + torch.tanh(0.7979 * (x + 0.044715 * x**3)))
+        return x * (x.square().mean(dim=1, keepdim=True) + 1e-6).rsqrt()
+
+
+def _hand_written() -> nn.Module:
+    blocks = [nn.Sequential(nn.Linear(256, 256), GeluAndNorm()) for _ in range(3)]
+    return nn.Sequential(*blocks, nn.Linear(256, 10))
+
+
 def compiled() -> None:
-    """Print the time of a compiled step of ResNet-20 over that of a plain one."""
-    run = Run(Task(Noise((3, 32, 32))), ResNet20("evo"), n=4, lr=1e-3, metrics=())
+    """Print the time of a compiled step of an MLP with hand-written layers over that of a plain one."""
+    run = Run(Task(Noise((256,))), _hand_written, n=4, batch_size=1024, lr=1e-3, metrics=(), fusion="never")
     fast, plain = (partial(next, _steps(_prepared(replace(run, compile=flag)))) for flag in (True, False))
     print(f"first step {timeit(fast, number=1):.0f} s; then {_ratio(fast, plain):.2f} of a plain step")
 

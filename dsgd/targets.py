@@ -24,7 +24,7 @@ from typing import Any
 
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import closest
-from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of, sample_of
+from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of, sample_of, splits_of
 
 Row = Mapping[str, Any]
 
@@ -198,16 +198,27 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
 def warn_if_coarse(runs: Collection[Sequence[Row]], column: str) -> None:
     """Warn of a target on a column that a run has only estimated, or has measured only at the end."""
     for rows in runs:
-        if len(rows) > 1 and column in rows[-1] and not any(column in row for row in rows[:-1]):
+        if is_only_final(rows, column):
             finding = "was measured only at the end, so its cost is that of the whole run"
-            remedy = "train with evaluation=full, or set the metric's every"
         elif rows and sample_of(rows[0], column):
-            finding = "was estimated on a sample, so its cost is an estimate"
-            remedy = f"train with evaluation=full, or with 'metrics=[{{name: accuracy, exact: [{column}]}}]'"
+            finding = "was estimated on a sample, so a run may seem to reach the target and never do"
         else:
             continue
-        warnings.warn(f"target: {column} {finding}; {remedy}", stacklevel=1)
+        warnings.warn(f"target: {column} {finding}; {how_to_measure(rows, column)}", stacklevel=1)
         return
+
+
+def is_only_final(rows: Sequence[Row], column: str) -> bool:
+    """Return True if a run has left a column out of all evaluations but the last."""
+    return len(rows) > 1 and column in rows[-1] and not any(column in row for row in rows[:-1])
+
+
+def how_to_measure(rows: Sequence[Row], column: str) -> str:
+    """Name the settings that give a run an exact curve of a column."""
+    if not splits_of(column) or "test_loss_mean_model" not in rows[0]:
+        return "set the metric's every"
+    full = f"evaluation=full measure_every={rows[min(1, len(rows) - 1)]['step']}"
+    return f"train with {full}, or more quickly with this column in the metric's parameter exact"
 
 
 def quantity_in(runs: Sequence[Sequence[Row]], column: str) -> Quantity:
@@ -262,7 +273,10 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
     has_shares = any(sample_of(rows[-1], str(column)) for rows in runs if rows)
     if has_shares and str(column).endswith("_replicas_worst"):
-        raise InputError(f"got {column!r}, which light evaluations leave out; expected runs with evaluation=full")
+        raise InputError(
+            f"got {column!r}, which light evaluations leave out; expected runs with evaluation=full, "
+            "or with this column in the parameter exact of accuracy"
+        )
     if str(column).startswith(BEST) and not any(BEST + "step" in row for rows in runs for row in rows):
         raise InputError(f"got {column!r}; expected final values of runs with keep_best or early_stopping")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}

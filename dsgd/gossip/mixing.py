@@ -111,6 +111,7 @@ def way_of(rows: int, n: int, d: int, cuda: bool, dense: bool = True) -> Way:
 def may_use_spare(matrix: Tensor) -> bool:
     """True if a mix of this matrix may write its result over a spare update. Products with small ones never do."""
     rows, d = matrix.shape
+    # Without the dense product, the rule takes the sparse one just for the small matrices.
     return is_large(matrix) or way_of(rows, rows, d, cuda=False, dense=False) != "sparse"
 
 

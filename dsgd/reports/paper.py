@@ -14,6 +14,7 @@ from dsgd.reports.digits import PLAIN, Unit
 from dsgd.reports.figures import COLOURS, INK, STYLE, Figure, rendered
 from dsgd.reports.math_labels import formulas_in, has_formula, in_figure, relabelled
 from dsgd.reports.plots import (
+    ESTIMATES,
     MARKERS,
     MOST_MARKERS,
     add_legend,
@@ -172,7 +173,7 @@ def drawn(
         height: Inches; by default three quarters of a panel's width, and the legend.
         labels: Other texts for labels of axes and curves, and for names on the x-axis.
         ax: The user's axes, one per panel. Their figure keeps its size and style, and the first gets the legend.
-        notes: Lines above the figure. Of the `explanations`, only those with a label are added.
+        notes: Lines above the figure. Of the `explanations`, that of estimates and those with a label are added.
 
     Returns:
         The matplotlib figure, to be changed or saved; `save` saves it with fonts that venues accept.
@@ -230,7 +231,8 @@ def drawn(
             across = min(len(entries), max(1, int(width / _wide([text for _, text in entries]))))
             add_legend(drawing, entries, loc="outside lower center", ncols=across)
             lines = math.ceil(len(entries) / across)
-        explained = " ".join(labels.get(text, "") for text in explanations(panels)).strip()
+        shown = {ESTIMATES: ESTIMATES, **labels}
+        explained = " ".join(shown.get(text, "") for text in explanations(panels)).strip()
         if notes := [*filter(None, (explained, *notes))]:
             note = "\n".join(fill(text, int(width / CHARACTER)) for text in notes)
             drawing.suptitle(note, fontsize=6.5)
@@ -335,7 +337,7 @@ def draw_for_page(panels: Sequence[Panel], title: str, caption: str, explained: 
     columns = 1 + max(panel.place[1] for panel in panels if panel.place)
     panels = [replace(panel, series=[thinned(curve, 120) for curve in panel.series]) for panel in panels]
     style: Any = PRINTED | {"svg.fonttype": "none"}
-    in_caption = [runs_note(*(panel.series for panel in panels)), *explained]
+    in_caption = [runs_note(*(panel.series for panel in panels)), ESTIMATES, *explained]  # `drawn` adds the second
     notes = [text for text in explanations(panels) if text not in in_caption] + caveats(panels, {})
     with mpl.rc_context(style):
         return rendered(drawn(panels, min(7.4, 2.2 + 1.6 * columns), notes=notes), title, caption.strip())

@@ -33,6 +33,7 @@ MOST_NAMED = 3 * len(COLOURS)  # the curves that colours and line styles can dis
 MOST_IN_ALL = 40_000  # points of all other curves together
 MOST_WITH_RUNS = 6  # with more curves, the lines of their single runs hide each other
 THIN, FAINT = 0.45, 0.55  # a single run's line by the width of its mean's, and its opacity
+ESTIMATES = "Hollow markers: estimates on a sample."
 WITHIN_TEN = ((1, 1.5, 2, 3, 5, 7), (1, 2, 5), (1,))  # levels in a power of ten, by the number needed
 
 Estimates = Literal["none", "all but the last", "all"]
@@ -157,7 +158,7 @@ def estimates_note(*plots: Sequence[Series]) -> str:
     """Return the sentence that explains the estimates in these plots; empty if they have none."""
     if all(curve.estimates == "none" for series in plots for curve in series):
         return ""
-    return "Hollow markers: estimates on a sample."
+    return ESTIMATES
 
 
 def draw_runs(axes: Axes, curve: Series, style: Mapping[str, Any], *, joined: bool = True) -> None:

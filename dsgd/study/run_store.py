@@ -198,7 +198,7 @@ def read_contents(path: Path, running: bool = False, config: Mapping[str, Any] |
             # A folder may lack settings at their first defaults, those without effect, and another command's plug-ins.
             needed = {name for name, value in config.items() if value != FIRST_SETTINGS.get(name)}
             is_config = True
-            if needed - {"plugins", "network", "fair_twins", "whole_rounds", *read_config(path)}:
+            if needed - {"plugins", "network", "fair_twins", "whole_rounds", "evaluation", *read_config(path)}:
                 raise ValueError(f"{path / CONFIG}: got an incomplete configuration; expected that of the run")
             is_config = False
         check_log(path, summary, rows := read_history(path))

@@ -289,7 +289,8 @@ class Feeds:
 
     def batch(self, network: Network, step: int) -> Batch:
         """Return each row's mini-batch of this step."""
-        batch = Batch(network, *(self._whole_shards or self._gather(step)))
+        examples = self._gather(step) if self._whole_shards is None else self._whole_shards
+        batch = Batch(network, *examples)
         return batch if self._scale is None else _weighted(batch, self._scale)
 
     def _gather(self, step: int) -> tuple[Tensor, Tensor]:

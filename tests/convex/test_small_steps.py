@@ -3,6 +3,7 @@
 import pytest
 import torch
 from torch import nn
+from torch.nn.utils import prune
 
 import dsgd
 from dsgd.ensemble.objective import Batch, network
@@ -81,3 +82,15 @@ def test_steps_on_whole_shards_are_those_of_a_plain_loop():
 def test_shards_are_shuffled_where_the_order_may_matter(settings):
     feed = simulation_of(**settings).feed
     assert not torch.equal(feed.examples(0)[0], feed.examples(1)[0])
+
+
+@pytest.mark.parametrize(
+    "labels", [torch.arange(24) % 3, torch.linspace(-1, 1, 72).view(24, 3)], ids=["classes", "numbers"]
+)
+def test_a_stack_of_a_layer_whose_bias_comes_first_trains_as_the_plain_loop(labels, tmp_path):
+    layer = nn.Linear(FEATURES, 3)
+    prune.remove(prune.identity(layer, "weight"), "weight")
+    data = torch.randn(24, FEATURES), labels
+    run = dsgd.Run(model=nn.Sequential(nn.Flatten(), layer), task=(data, data), n=2, steps=2, batch_size=4, lr=0.1)
+    stacked = dsgd.sweep(run, lr=[0.1, 0.2], out=tmp_path).result(lr=0.1)
+    torch.testing.assert_close(dict(stacked.params), dict(dsgd.train(run, plain=True).params))

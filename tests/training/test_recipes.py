@@ -212,6 +212,9 @@ def standard_layers():
 NOT_COMPILED = {
     "a chain of linear layers": dict,
     "fused blocks": lambda: {"model": with_formulas()},
+    "a branch on a value": lambda: {"model": with_formulas(Calls(lambda x: x if x.max() < 1e4 else x / 2))},
+    "dropout": lambda: {"model": with_formulas(nn.Dropout(0.1)), "fusion": "never"},
+    "a convolution": lambda: {"model": nn.Sequential(nn.Conv2d(1, 1, 1), with_formulas()), "fusion": "never"},
     "layers of torch": lambda: {"model": standard_layers(), "fusion": "never"},
     "few operations": lambda: {"model": classifier((1, 8, 8), nn.Tanh(), classes=10), "fusion": "never"},
     "a recurrent layer": lambda: {"model": by_rows(nn.GRU(8, 3, batch_first=True)), "fusion": "never"},
@@ -231,6 +234,7 @@ def test_compile_changes_nothing_where_it_would_be_slower(small, compiled_passes
     run = small(steps=2, **NOT_COMPILED[case]())
     asked, usual = dsgd.train(replace(run, compile=True)), dsgd.train(run)
     assert not compiled_passes
+    assert "not compiled" in asked.execution
     assert asked.execution == usual.execution
     torch.testing.assert_close(dict(asked.params), dict(usual.params), rtol=0, atol=0)
 

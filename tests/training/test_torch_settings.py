@@ -90,7 +90,10 @@ def test_what_a_machine_lacks_to_compile(monkeypatch, tmp_path):
 @pytest.mark.thorough
 def test_compile_without_a_compiler_is_a_sentence(tmp_path):
     """In a new process, since torch remembers the compiler that it has found."""
-    settings = "task=digits", "model={name: resnet8, norm: evo}", "fusion=never", "steps=1", "compile=true"
+    (file := tmp_path / "net.py").write_text(
+        "from tests.helpers.fusion import with_formulas\n\nnet = lambda: with_formulas()"
+    )
+    settings = "task=digits", "--model", f"{file}:net", "fusion=never", "steps=1", "compile=true"
     command = [sys.executable, "-m", "dsgd.cli", "run", *settings, "--device", "cpu"]
     ended = subprocess.run(
         [*command, "--out", tmp_path / "run"],

@@ -4,7 +4,7 @@
 # Departures:
 # - The code evaluates before a round's gossip, and dsgd after it, so the nodes' accuracies are not comparable.
 # - The code evaluates on local test sets in every round. For their curve, add
-#   'metrics=[{name: accuracy, exact: [own_test_accuracy_replicas_mean]}]'.
+#   'metrics=[consensus, running_loss, {name: accuracy, exact: [own_test_accuracy_replicas_mean]}]'.
 # - The code's local test sets have about 100 images. Those of own_tests are as large as the test set allows.
 # - The code ends each local epoch with a mini-batch of 116. Here all have 128, and run across epochs.
 task: {name: cifar10, partition: {name: balanced_dirichlet, alpha: 0.3}}

@@ -55,7 +55,7 @@ def only_layer(network: RowFunction) -> str | None:
     from torch import nn
 
     chain = chain_of(network.module) if network.way == "stacked" else None
-    if chain is None:
+    if chain is None or not network.layout.names[0].endswith("weight"):  # pruning may leave the bias first
         return None
     layers = [(name, layer) for name, layer in chain if type(layer) is not nn.Flatten]
     return layers[0][0] if len(layers) == 1 and type(layers[0][1]) is nn.Linear else None
@@ -117,7 +117,8 @@ class Stacked:
         import torch
 
         if self.is_least_squares:
-            loss, into.matrix[:] = self._least_squares(p, x, y, weights)
+            loss, grads = self._least_squares(p, x, y, weights)
+            into.matrix.copy_(grads)
             return loss
         with torch.enable_grad():
             # A tensor that every layer depends on: autograd does not differentiate the parameters themselves.
@@ -133,11 +134,11 @@ class Stacked:
 
         x = x.flatten(2)
         weight, *bias = [p[name] for name in p.layout.names]
-        errors = torch.baddbmm(y.mT.to(x.dtype), weight, x.mT, beta=-1)  # (rows, outputs, B)
+        errors = torch.baddbmm(y.mT.to(x.dtype), weight, x.mT, beta=-1)  # W x - y, (rows, outputs, B)
         if bias:
             errors += bias[0].unsqueeze(2)
         loss, weighted = squared_loss(self.network.criterion, errors, weights)
-        grads = torch.baddbmm(weight, weighted, x, beta=0, alpha=2).view(p.rows, -1)
+        grads = torch.baddbmm(weight, weighted, x, beta=0, alpha=2).view(p.rows, -1)  # twice a product, in one call
         if bias:
             grads = torch.cat([grads, 2 * weighted.sum(dim=2)], dim=1)
         return (loss.detach(), grads.detach()) if grads.requires_grad else (loss, grads)

@@ -17,7 +17,7 @@ from torch.autograd.function import once_differentiable
 SMALL_WEIGHT = 2**11  # numbers; for smaller weights, one call per row costs more than a copy of all rows
 
 
-def is_large(weight: Tensor) -> bool:
+def is_taken_by_row(weight: Tensor) -> bool:
     """True if a weight (k, ...) is worth one call per row, in the rows' own memory. For a GPU see `alignment`."""
     return not weight.is_cuda and weight.shape[1:].numel() > SMALL_WEIGHT
 
@@ -42,7 +42,7 @@ class Place:
 
     def add_product(self, left: Tensor, right: Tensor) -> None:
         """Add the batched product of two factors."""
-        if not is_large(self.numbers):
+        if not is_taken_by_row(self.numbers):
             self.add(torch.bmm(left, right))
             return
         self.numbers.baddbmm_(left, right, beta=int(self.written))  # 0 ignores what the memory holds

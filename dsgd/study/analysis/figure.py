@@ -16,7 +16,7 @@ from dsgd.reports.paper import Panel, caveats, drawn, save
 from dsgd.reports.plots import MOST_NAMED
 from dsgd.study.analysis.arms import listed
 from dsgd.study.analysis.outcomes import with_printed_names
-from dsgd.study.analysis.panels import Look, missing_curves, panels
+from dsgd.study.analysis.panels import Look, panels, warn_of_missing_curves
 from dsgd.study.analysis.per_node import NODE, NODE_COLUMNS, NodeHistories, as_runs
 
 if TYPE_CHECKING:
@@ -66,8 +66,8 @@ def plot(
         labels = with_math(labels)
     for caveat in caveats(parts, labels or {}):
         warnings.warn(caveat, stacklevel=4)
-    if hint := missing_curves(parts):
-        warnings.warn(hint, stacklevel=4)
+    if not parts[0].over_setting:
+        warn_of_missing_curves(results.values(), columns)
     return finished_figure(drawn(parts, width, height, labels, ax), out, ax)
 
 

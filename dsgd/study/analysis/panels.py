@@ -32,7 +32,7 @@ from dsgd.study.analysis.arms import (
 )
 from dsgd.study.analysis.keys import selectors, setting_name
 from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
-from dsgd.targets import SECONDS
+from dsgd.targets import SECONDS, how_to_measure, is_only_final
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -94,17 +94,13 @@ def few_points(parts: Sequence[Panel]) -> str:
     return text * (1 < most < FEW_POINTS)
 
 
-def missing_curves(parts: Sequence[Panel]) -> str:
-    """Return the remedy if some panels have only single points where curves are expected; otherwise an empty text."""
-    lengths: dict[str, set[int]] = {}
-    for part in parts:
-        if not part.over_setting:
-            lengths.setdefault(part.ylabel, set()).update(len(curve.x) for curve in part.series)
-    names = [name for name in lengths if max(lengths[name], default=0) == 1]
-    if not names:
-        return ""
-    remedy = "for a curve, train with evaluation=full, or set the metric's every"
-    return f"{' and '.join(names)}: measured only once; {remedy}"
+def warn_of_missing_curves(runs: Collection[History], columns: Sequence[str]) -> None:
+    """Warn of each column that some run has measured only at the end."""
+    for column in columns:
+        column = column_of(runs, column)
+        if rows := next((rows for rows in runs if is_only_final(rows, column)), None):
+            remedy = how_to_measure(rows, column)
+            warnings.warn(f"{column} was measured only at the end; for a curve, {remedy}", stacklevel=2)
 
 
 def panels(

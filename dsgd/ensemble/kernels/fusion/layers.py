@@ -19,7 +19,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from dsgd.ensemble.kernels.channels_last import ARGUMENTS, AVERAGES, is_ordinary, pads_average
-from dsgd.ensemble.kernels.row_gradients import Lookup, Places, Product, is_large, lookup, product
+from dsgd.ensemble.kernels.row_gradients import Lookup, Places, Product, is_taken_by_row, lookup, product
 
 Rule = Callable[..., Any]
 
@@ -189,9 +189,9 @@ def embedding(
     if len(weight) == 1:
         return functional.embedding(input, weight.squeeze(0), padding_idx)
     tokens = _for_all(k, input).reshape(k, -1)
-    if is_large(weight) and not torch.is_grad_enabled():
+    if is_taken_by_row(weight) and not torch.is_grad_enabled():
         vectors = lookup(tokens, weight)
-    elif is_large(weight) and id(weight) in places:
+    elif is_taken_by_row(weight) and id(weight) in places:
         vectors = Lookup.apply(tokens, weight, places[id(weight)])
     else:
         # The tables are interleaved, so that a token beyond the vocabulary is an error, and not the next replica's.

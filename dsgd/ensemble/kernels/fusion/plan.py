@@ -67,9 +67,13 @@ def plan_blocks(setting: str, survey: Survey, parameters: int, cuda: bool, scale
 
 def gains_by_compiling(survey: Survey, cuda: bool) -> bool:
     """True if `torch.compile` speeds up the pass of one replica. It cannot compile recurrent layers."""
-    if survey.recurrent or survey.operations < LEAST_COMPILED_OPERATIONS:
+    if survey.recurrent or survey.reads_values or survey.operations < LEAST_COMPILED_OPERATIONS:
         return False
-    return cuda or survey.in_formulas >= LEAST_IN_FORMULAS * survey.activations
+    if cuda:
+        return True
+    if survey.filters or survey.forms:  # convolutions would lose channels last, and dropout its threads
+        return False
+    return survey.in_formulas >= LEAST_IN_FORMULAS * survey.activations
 
 
 def _block_size(survey: Survey, numbers: float, cuda: bool) -> int:

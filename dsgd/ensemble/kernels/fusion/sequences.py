@@ -23,7 +23,7 @@ Cell = Callable[[Tensor, Tensor, Sequence[Tensor]], Sequence[Tensor]]
 
 def _projections(query: Tensor, key: Tensor, value: Tensor, w: Tensor, b: Tensor | None) -> Sequence[Tensor]:
     """Project the inputs of attention. For self-attention, torch's function fills three gradients with zeros."""
-    if not query is key is value:
+    if query is not key or key is not value:
         return vars(functional)["_in_projection_packed"](query, key, value, w, b)
     return functional.linear(query, w, b).unflatten(-1, (3, -1)).movedim(-2, 0).contiguous().unbind()
 

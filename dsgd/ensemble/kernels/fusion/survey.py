@@ -25,6 +25,7 @@ FORMULAS = {
     *("pow", "square", "sqrt", "rsqrt", "exp", "log", "sin", "cos", "erf"),
 }
 CELLS = {torch.lstm_cell, torch.gru_cell}  # such formulas of the hidden state, their second tensor
+READS = {Tensor.__bool__, Tensor.__int__, Tensor.__float__, Tensor.item, Tensor.tolist, Tensor.numpy}
 
 # Functions that copy or not, by the layout. Each has the one that a block calls: the fused layout may have no view.
 RESHAPES: dict[Rule, Rule] = {
@@ -42,6 +43,7 @@ class Survey(TorchFunctionMode):
         activations: The numbers in all new tensors.
         operations: The count of these tensors.
         in_formulas: The activations that `FORMULAS` and `CELLS` compute.
+        reads_values: Python reads a tensor's value, which splits a compiled graph.
         channels: The output channels of the convolution with the largest outputs; 0 if there is none.
         filters: The most weights of a convolution; 0 if there is none.
         recurrent: The pass has a recurrent layer.
@@ -58,6 +60,7 @@ class Survey(TorchFunctionMode):
         self.activations = 0
         self.operations = 0
         self.in_formulas = 0
+        self.reads_values = False
         self.channels = 0
         self.filters = 0
         self.recurrent = False
@@ -81,6 +84,7 @@ class Survey(TorchFunctionMode):
         if draws(func, kwargs):
             self.forms.append(torch.empty_like(given[0], device="meta"))
         found = func(*args, **kwargs)
+        self.reads_values |= func in READS
         if func in RESHAPES:
             self.views.append(share_memory(found, given[0]))
         self._note_sizes(func, given, found)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -194,6 +194,11 @@ def sample_of(row: Mapping[str, Any], column: str) -> list[int]:
     if "own_" in column:
         return []
     return [row[name] for split in splits_of(column) if (name := size.format(split)) in row]
+
+
+def has_estimates(rows: Sequence[Mapping[str, Any]], column: str) -> bool:
+    """Return True if a run has estimated a column. A continued run may have begun or ended to do so."""
+    return any(sample_of(row, column) for row in (*rows[:1], *rows[-2:]))
 
 
 def main_columns(wanted: Iterable[str], measured: Container[str]) -> list[str]:

@@ -24,7 +24,17 @@ from typing import Any
 
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import closest
-from dsgd.quantities import BESIDE_METRICS, BEST, HIGHER, LOWER, Quantity, number_in, quantity_of, sample_of, splits_of
+from dsgd.quantities import (
+    BESIDE_METRICS,
+    BEST,
+    HIGHER,
+    LOWER,
+    Quantity,
+    has_estimates,
+    number_in,
+    quantity_of,
+    splits_of,
+)
 
 Row = Mapping[str, Any]
 
@@ -200,7 +210,7 @@ def warn_if_coarse(runs: Collection[Sequence[Row]], column: str) -> None:
     for rows in runs:
         if is_only_final(rows, column):
             finding = "was measured only at the end, so its cost is that of the whole run"
-        elif rows and sample_of(rows[0], column):
+        elif has_estimates(rows, column):
             finding = "was estimated on a sample, so a run may seem to reach the target and never do"
         else:
             continue
@@ -271,12 +281,10 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
     if column == SECONDS:
         ways = "--network wan, in Python results.on('wan'), or Run(network='wan') before the training"
         raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
-    has_shares = any(sample_of(rows[-1], str(column)) for rows in runs if rows)
-    if has_shares and str(column).endswith("_replicas_worst"):
-        raise InputError(
-            f"got {column!r}, which light evaluations leave out; expected runs with evaluation=full, "
-            "or with this column in the parameter exact of accuracy"
-        )
+    is_left_out = str(column).endswith("_replicas_worst") or str(column).startswith(BEST)
+    if is_left_out and any(has_estimates(rows, str(column)) for rows in runs):
+        remedy = "runs with evaluation=full, or with this column in the parameter exact of accuracy"
+        raise InputError(f"got {column!r}, which light evaluations leave out; expected {remedy}")
     if str(column).startswith(BEST) and not any(BEST + "step" in row for rows in runs for row in rows):
         raise InputError(f"got {column!r}; expected final values of runs with keep_best or early_stopping")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}

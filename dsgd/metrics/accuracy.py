@@ -155,7 +155,7 @@ class Accuracy:
             values |= _of_replicas(name, *of_replicas)
             if name == "test":
                 values |= _of_each_replica(*of_replicas)
-        elif self.replicas:
+        elif self.replicas and not _examples_interact(network):
             shares = _shares(len(split.y), _count_replicas(snapshot))
             values |= _of_one(f"{name}_{{}}_replicas_mean", *_on_shares(network, judged.replicas, split, shares, peers))
             sizes[SHARE.format(name)] = shares.shape[1]
@@ -185,6 +185,12 @@ def _count_replicas(snapshot: Snapshot) -> int:
     return len(snapshot.peers.counted) or snapshot.params.rows
 
 
+def _examples_interact(network: Network) -> bool:
+    """True if an example's score depends on the others in its pass, so that a small share would have another mean."""
+    own = network.model_loss
+    return any(norm_modes(network.module, True)) or bool(own and (own.together or own.is_mean))
+
+
 def _shares(examples: int, n: int) -> np.ndarray:
     """Deal examples to n replicas, (n, share). They are shuffled, since their order may follow that of the nodes."""
     order = generator(0, "evaluation shares").permutation(examples)
@@ -203,7 +209,7 @@ def _on_shares(
         weights *= own.to(weights)
     replicas, examples = _sizes_of_pass(network, split)
     if network.model_loss:  # that is one number for a pass
-        replicas, examples = 1, _examples_of_own_loss(network, examples)
+        replicas = 1
     here, places = peers.here(params.rows), peers.places(params.rows)
     sums = params.matrix.new_zeros(2)
     for start in range(0, len(here), replicas):
@@ -248,7 +254,9 @@ def _means(
     if network.model_loss:
         # That is one number for a pass. Where it stands for the second score, other weights need single examples.
         is_reweighed = own is None and weights is not None and not network.model_loss.predicts
-        examples = _examples_of_own_loss(network, 1 if is_reweighed else examples)
+        examples = network.model_loss.together or (1 if is_reweighed else examples)
+        if network.model_loss.is_mean:
+            examples = max(examples, LEAST_IN_A_MEAN)
     parts = [slice(start, start + examples) for start in peers.share(range(0, len(split.y), examples))]
     both = [None if one is None else one.to(params.matrix) for one in (own, weights)]
     distinct = params.matrix[:1] if _is_one_model(network, params) else params.matrix
@@ -256,13 +264,6 @@ def _means(
         blocks = [_sums(scores, network, params.like(rows), split, parts, both) for rows in distinct.split(replicas)]
     sums = torch.cat(blocks, dim=1).expand(2, params.rows).contiguous()
     return peers.total(sums) / len(split.y)
-
-
-def _examples_of_own_loss(network: Network, usual: int) -> int:
-    """Return the examples of a pass through a module that returns its own loss."""
-    assert network.model_loss
-    examples = network.model_loss.together or usual
-    return max(examples, LEAST_IN_A_MEAN) if network.model_loss.is_mean else examples
 
 
 def _is_one_model(network: Network, params: Params) -> bool:

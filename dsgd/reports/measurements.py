@@ -9,7 +9,7 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, number_in, sample_of
+from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, has_estimates, number_in, sample_of
 from dsgd.reports.plots import Estimates, Series, runs_note, traces
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.storage.run_folder import unit_of
@@ -141,7 +141,7 @@ def estimates_in(runs: Sequence[Sequence[Row]], column: str, x: str = "step") ->
     """Return which points of the runs' mean curve are estimates. It ends where the first run does, in `x`."""
     curves = [[row for row in rows if column in row] for rows in runs if rows and "diverged" not in rows[-1]]
     curves = [rows for rows in curves if rows]
-    if not any(sample_of(row, column) for rows in curves for row in (rows[0], *rows[-2:])):
+    if not any(has_estimates(rows, column) for rows in curves):
         return "none"
     end_together = len({rows[-1].get(x) for rows in curves}) == 1
     if end_together and not any(sample_of(rows[-1], column) for rows in curves):

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from dsgd.errors import InputError
-from dsgd.quantities import BEST, FULL_EPSILON
+from dsgd.quantities import BEST, FULL_EPSILON, SAMPLE_SIZES, sample_of
 from dsgd.targets import COSTS
 
 Row = Mapping[str, Any]
@@ -45,11 +45,12 @@ class Selection:
         return self.step is not None or self.stopped
 
     def columns(self, rows: Sequence[Row]) -> dict[str, Any]:
-        """Return the derived columns. A metric that was not evaluated at the best step has none."""
+        """Return the derived columns. A metric that was only estimated at the best step, or not evaluated, has none."""
         best: Row = {}
         if self.step is not None:
             best = next((row for row in rows if row["step"] == self.step), {})
-        found = {BEST + name: value for name, value in best.items()}
+        exact = [name for name in best if name not in SAMPLE_SIZES and not sample_of(best, name)]
+        found = {BEST + name: best[name] for name in exact}
         if self.private:
             found[FULL_EPSILON] = self.epsilon
         if self.private and best:  # the choice of the step has seen all later models

@@ -33,7 +33,7 @@ def test_a_run_with_given_noise_continues_to_the_same_bits(dsgd_command, tmp_pat
 def test_a_run_with_a_target_resumes_within_its_length():
     first, again = (private_run({"name": "dp_sgd", "epsilon": 3}) for _ in range(2))
     whole = simulate(Simulation(first, Local(4), CPU), keeper=(keeper := Keeping(2)))
-    assert simulate(Simulation(again, Local(4), CPU), world=keeper.worlds[0]).history == whole.history[-1:]
+    assert simulate(Simulation(again, Local(4), CPU), world=keeper.worlds[0]).history == whole.history[3:]
 
 
 def test_a_run_with_a_target_is_not_lengthened(dsgd_command):

@@ -101,6 +101,8 @@ def assert_same_runs(folder, histories):
 
 def assert_same_rows(rows, recorded):
     for now, then in zip(rows, recorded, strict=True):
+        if "test_sample_loss_replicas_mean" in then:  # of the earlier light evaluation
+            then = {name: value for name, value in then.items() if not name.startswith("test_sample_")}
         assert {name: now[name] for name in then} == near(then, rel=1e-3, abs=1e-5)
 
 

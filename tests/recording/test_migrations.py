@@ -110,7 +110,7 @@ def test_a_wrong_run_without_a_checkpoint_starts_again_and_is_then_right(wrong_f
     shutil.rmtree("interrupted_loss/checkpoints")
     assert dsgd.train(run, out="interrupted_loss", resume=True).fault == ""
     longer = dsgd.train(run, steps=20, out="interrupted_loss", resume=True)
-    assert longer.history[-1] == dsgd.train(run, steps=20).history[-1]
+    assert longer.history[-1] == dsgd.train(run, steps=20, evaluation="full").history[-1]
     assert "wrong" not in capsys.readouterr().err
 
 

@@ -33,6 +33,7 @@ MOVED = {  # a user edits these imports in the files beside the folders
     "dsgd.kernels.batch_norm": "dsgd.ensemble.kernels.batch_norm",
     GRADIENT_COMPARISON: "dsgd.metrics.numerics.equivalence.gradient_comparison",
 }
+SAMPLED = "test_sample_loss_replicas_mean"
 WEIGHTS, SECONDS = "ensemble.safetensors", "simulated_seconds"
 RESTORED = (
     WEIGHTS,
@@ -131,6 +132,8 @@ def resumed_at(run):
 
 
 def check_row(now, then, rel=1e-4):
+    if SAMPLED in then and SAMPLED not in now:  # a new row has the columns of today's light evaluation
+        then = {name: value for name, value in then.items() if not name.startswith("test_sample_")}
     assert {name: now[name] for name in then} == near(then, rel=rel, abs=1e-10)
 
 
@@ -369,7 +372,11 @@ def continued(copy, attempt, rel=1e-4, without=()):
     # A restart from step 0 would reach the same numbers.
     assert resumed_at(copy.path) == checkpoint_steps(copy.frozen)[-1:]
     assert read_json(copy.path / "summary.json")["status"] == "ok"
-    for now, then in zip(read_history(copy.path), read_lines(log), strict=True):
+    rows, stored = read_history(copy.path), read_lines(log)
+    if len(rows) > len(stored) and SAMPLED in stored[0]:  # a short run by epochs now has ten points
+        rows = [row for row in rows if row["step"] in {then["step"] for then in stored}]
+        without = (*without, "running_loss")
+    for now, then in zip(rows, stored, strict=True):
         check_row(now, {name: value for name, value in then.items() if name not in without}, rel)
     if weights.exists():
         torch.testing.assert_close(dict(read_ensemble(copy.path)), load_file(weights), rtol=rel, atol=1e-6)
@@ -447,14 +454,17 @@ def as_trained(copy, attempt):
     """The result has the history, and the nodes, shards, classes and models, that its release showed."""
     result = attempt.succeeded()
     result = result[copy.path] if isinstance(result, dict) else result
-    assert copy.program.facts(result) == read_json("facts.json")[copy.name]
+    facts = read_json("facts.json")[copy.name]
+    # An extension of these would have ten points, or one per round.
+    facts |= {"scheduler_epochs": {"measure_every": 1}, "epochs": {"measure_every": 5}}.get(copy.name, {})
+    assert copy.program.facts(result) == facts
     for now, then in zip(result.history, read_lines(copy.frozen / "metrics.jsonl"), strict=True):
         check_row(now, {name: value for name, value in then.items() if value is not None}, rel=0)
     check_results_stay(copy)
 
 
 def find_for_a_sweep(copy):
-    return holds_run(copy.path, copy.program.runs()[copy.name])
+    return holds_run(copy.path, copy.program.runs()[copy.name].with_settings(evaluation="full"))
 
 
 def is_found(copy, attempt):
@@ -662,8 +672,13 @@ def reused_only(*names):
         for name, rows in results.items():
             events = results.result(run=name).folder / "events.jsonl"
             assert (events.read_bytes() in stored.values()) == (name in names), name
-            for now, new in zip(rows, dsgd.train(copy.program.runs()[name]).history, strict=True):
-                check_row(now, new)
+            run = copy.program.runs()[name].with_settings(evaluation=results.result(run=name).run.evaluation)
+            new = {row["step"]: row for row in dsgd.train(run).history}
+            for row in rows:
+                if SAMPLED in row:  # it has fewer columns than a new one, which may average fewer losses
+                    check_row(new[row["step"]], {name: row[name] for name in row if name != "running_loss"})
+                else:
+                    check_row(row, new[row["step"]])
 
     return reused_only
 
@@ -956,7 +971,8 @@ def equal_to_new_runs(copy, attempt):
     runs, new = attempt.succeeded(), copy.program.pickled()
     assert runs.keys() == new.keys()
     for name, then in read_json("pickled_runs.json").items():
-        new[name] = new[name].with_settings(fair_twins=runs[name].fair_twins)  # a pickle has its release's default
+        # A pickle has its release's defaults.
+        new[name] = new[name].with_settings(fair_twins=runs[name].fair_twins, evaluation=runs[name].evaluation)
         if new[name].network:
             new[name] = per_step(new[name])
         if new[name].forgers:

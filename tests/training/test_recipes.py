@@ -186,6 +186,8 @@ def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backe
             return real(module, backend=backend, **how)
 
         monkeypatch.setattr(torch, "compile", without_inductor)
+    # On a GPU the rule allows dropout.
+    monkeypatch.setattr("dsgd.training.validation.module_check.gains_by_compiling", lambda *_: True)
     module = with_formulas(nn.BatchNorm1d(7), nn.Dropout(0.2))
     run, before = small(model=module, gradient="sam", fusion="never", steps=3), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))
@@ -234,8 +236,7 @@ def test_compile_changes_nothing_where_it_would_be_slower(small, compiled_passes
     run = small(steps=2, **NOT_COMPILED[case]())
     asked, usual = dsgd.train(replace(run, compile=True)), dsgd.train(run)
     assert not compiled_passes
-    assert "not compiled" in asked.execution
-    assert asked.execution == usual.execution
+    assert asked.execution == f"{usual.execution}; not compiled, since no gain is expected"
     torch.testing.assert_close(dict(asked.params), dict(usual.params), rtol=0, atol=0)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from dsgd.quantities import UNITS, sample_of
+from dsgd.quantities import UNITS, has_estimates
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
 from dsgd.reports.paper_table import Entry
 from dsgd.study.analysis.outcomes import Outcome, goal_in_print, in_print, outcome
@@ -21,6 +21,7 @@ Targets = float | str | Sequence[float | str]
 SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
 NAMES = {"step": "steps", **UNITS, "bytes_sent": "bytes"}
 DIGITS = 3
+ESTIMATED = "The target's column is an estimate on a sample, so an exact evaluation may miss the target."
 
 
 def with_targets(
@@ -107,20 +108,23 @@ def _rounded(value: float, down: bool = False) -> str:
     return f"{math.floor(value * 10**decimals + 1e-9) / 10**decimals if down else value:.{decimals}f}"
 
 
+def is_estimated(cells: Mapping[Any, Sequence[History]], outcomes: Sequence[Outcome]) -> bool:
+    """Return True if some run has only estimated the column of a target."""
+    columns = [one.target.column for one in outcomes if one.target]
+    return any(has_estimates(rows, column) for column in columns for runs in cells.values() for rows in runs)
+
+
 def notes_on[Cell](cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], intervals: bool) -> list[str]:
     """Say what the costs of targets are, how fine they are measured, and what their marks mean."""
     found = [median for one in costs for median in medians(cells, one).values() if median]
     arrivals = [one.target.arrival(rows) for one in costs if one.target for runs in cells.values() for rows in runs]
-    started = [rows for runs in cells.values() for rows in runs if rows]
     gap = max((one.row["step"] - one.before["step"] for one in arrivals if one.reached and one.before), default=0)
     late = f"; the one before is up to {gap} step{'s' * (gap > 1)} earlier" * bool(gap)
     levels = [median.level for median in found if median.runs > 1]
     level = f"{math.floor(100 * min(levels, default=0))} %{' or more' * (len({*levels}) > 1)}"
     notes = {
         f"A target counts from the first measurement at or beyond it{late}.": True,
-        "The target's column is an estimate on a sample, so an exact evaluation may miss the target.": any(
-            sample_of(rows[0], one.target.column) for one in costs if one.target for rows in started
-        ),
+        ESTIMATED: is_estimated(cells, costs),
         "Where the column's first measurement has reached the target, the cost is only an upper limit.": any(
             one.reached and one.before is None and one.row["step"] > 0 for one in arrivals
         ),

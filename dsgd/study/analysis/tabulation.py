@@ -33,8 +33,10 @@ from dsgd.study.analysis.arms import (
     value_text,
 )
 from dsgd.study.analysis.costs import (
+    ESTIMATED,
     Targets,
     cost_entries,
+    is_estimated,
     medians,
     notes_on,
     plain_values,
@@ -521,6 +523,7 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
         f"The runs of a mean differ in {' and '.join(over)}.": over not in ([], [SEED]),
         "A number without ± is the same in all its runs.": any(entry.half == 0 for entry in numbers),
         "A target counts from the first measurement that reaches it.": any(one.target for one in outcomes),
+        ESTIMATED: is_estimated(grid.histories, outcomes),
         "(k of n): the mean of k runs; the others diverged, or have no such number.": any(
             " of " in entry.remark for entry in numbers
         ),

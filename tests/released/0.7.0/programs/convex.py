@@ -17,7 +17,7 @@ for name, one in runs.items():
     last = dsgd.train(one).history[-1]
     print(name, *(f"{last[error]:.8f}" for error in ERRORS))
 
-gossip = dsgd.train(run, lr=0, starts="own", metrics=["consensus"], steps=4, **{"model.init": "random"})
+gossip = dsgd.train(run, lr=0, starts="own", metrics=["consensus"], steps=4, measure_every=50, **{"model.init": "random"})
 print(*(f"{row['trace_xi']:.8f}" for row in gossip.history))
 
 target = "steps until suboptimality <= 0.02"

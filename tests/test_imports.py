@@ -122,4 +122,4 @@ result = dsgd.train(dsgd.Run(model=Mlp((4,)), steps=3, batch_size=4))
 found = dsgd.probe(lambda p: sum((leaf.square() ** 2).sum() for leaf in p.values()), result.params)
 print(len(result.history), found["rank"])
 """
-    assert run_python(code).split() == ["2", "15"]
+    assert run_python(code).split() == ["4", "15"]

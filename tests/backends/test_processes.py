@@ -223,7 +223,7 @@ def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
     for _ in range(8):
         with pytest.raises(FloatingPointError):
             in_processes(fleet, diverging, 2)
-        assert len(in_processes(fleet, small(n=4, steps=2), 2).history) == 2
+        assert len(in_processes(fleet, small(n=4, steps=2), 2).history) == 3
 
 
 UNGUARDED = """

@@ -155,7 +155,8 @@ def with_a_slow_place(fleet, run, folder, goes_on, **terms):
 @pytest.mark.events
 def test_with_patience_a_slow_place_is_left_out_and_the_others_say_how_often(fleet, small, tmp_path):
     """The run has seven steps, since at every eighth all wait for each other, whatever the patience."""
-    result = with_a_slow_place(fleet, small(n=4, steps=7), tmp_path, lambda polls: polls[-1] == 7, patience=MOMENT)
+    run = small(n=4, steps=7, measure_every=7)
+    result = with_a_slow_place(fleet, run, tmp_path, lambda polls: polls[-1] == 7, patience=MOMENT)
     assert 5 <= result.dropped <= 2 * 7
     assert all(leaf.isfinite().all() for leaf in result.params.values())
 

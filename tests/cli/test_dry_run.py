@@ -106,7 +106,7 @@ def test_what_cannot_be_known_is_said_and_why(dsgd_command):
 @pytest.mark.events
 def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
     monkeypatch.setattr(Accuracy, "__call__", lambda *_: outlast(METRICS))
-    found = cost_estimate.estimate(load(None, SMALL))
+    found = cost_estimate.estimate(load(None, [*SMALL, "metrics=[consensus,accuracy]"]))
     assert found["seconds"] is not None
     assert found["seconds_note"] == "without accuracy, which was not timed"
     monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", lambda *_, spend: outlast(FIRST))

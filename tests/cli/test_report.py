@@ -74,13 +74,13 @@ def test_the_page_shows_curves_network_tables_and_how_to_repeat_the_run(dsgd_com
     assert (status, json.loads(out)) == (0, {"run_dir": "small", "status": "ok", "report": "small/report.html"})
     page = page_of(folder)
     named = [attrs["data-name"] for tag, attrs in page.elements if tag == "figure"]
-    main = ["Test accuracy", "Test loss", "Train accuracy", "Train loss"]
+    main = ["Test accuracy", "Test loss", "Running loss", "Train accuracy", "Train loss"]
     main += ["Consensus distance", "Distance to the mean model"]
     graphs = [f"Graph: ring, n = 4: {quantity}" for quantity in ("distance to the mean", "test loss")]
     frames = [json.loads(attrs["data-frames"]) for _, attrs in page.elements if attrs.get("data-frames")]
     assert [one["names"] for one in frames] == [["step 0", "step 2", "step 4"]] * 3
     nodes = ["Graph: ring, n = 4: test accuracy", "Class counts"]
-    assert named[:12] == [*main, "Test accuracy over bytes", *nodes, *graphs, "Spectrum of W"]
+    assert named[:13] == [*main, "Test accuracy over bytes", *nodes, *graphs, "Spectrum of W"]
     tables = [attrs["data-name"] for tag, attrs in page.elements if tag == "table" and "data-repeated" not in attrs]
     assert tables == ["Latest values", "Measurements", "Replicas", "Network", "Configuration", "Events"]
     text = " ".join(page.text.split())

@@ -354,7 +354,7 @@ def test_a_column_is_found_without_a_look_at_all_names():
 @pytest.mark.slow
 def test_many_owners_cause_a_warning_that_names_replica_examples():
     data = Table(
-        write("v,site,label\n" + "".join(f"1,s{k % 5000},a\n" for k in range(20_000))), owner="site", test_share=0.5
+        write("v,site,label\n" + "".join(f"1,s{k % 5000},a\n" for k in range(40_000))), owner="site", test_share=0.5
     ).load()
     with pytest.warns(UserWarning, match="5,000 owners") as warned:
         Accuracy().check(data, None)

@@ -25,7 +25,7 @@ def test_the_runs_are_arms_of_the_study(words, method, monkeypatch):
     monkeypatch.setattr("dsgd.config.check_run", lambda run: None)  # which loads the images
     run = dsgd.load_config(ROOT / words[1], words[2:-2])
     arm = study().runs(replace(study().presets["standard"], seed=0))[Key(part="cause", seed=0, method=method)]
-    assert replace(run, metrics=arm.metrics, measure_every=arm.measure_every) == arm
+    assert replace(run, metrics=arm.metrics, measure_every=arm.measure_every, evaluation="full") == arm
 
 
 @pytest.mark.parametrize("words", [words for words in LINES if words[0] == "study"])

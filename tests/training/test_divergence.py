@@ -120,7 +120,7 @@ def test_a_study_that_accepts_it_scores_runs_that_diverged(a_study, counting, tm
         assert first["step"] == 0
         assert first["consensus_distance"] == 0
         assert last == {"step": 2, "diverged": 1.0}
-        assert [row["step"] for row in histories[f"calm {seed}"]] == [0, 20]
+        assert [row["step"] for row in histories[f"calm {seed}"]] == [*range(0, 21, 2)]
     assert "4, of which 2 diverged; training took" in (tmp_path / "out" / "report.md").read_text()
 
 

@@ -121,8 +121,8 @@ def test_a_stopped_run_equals_the_run_of_that_many_steps(settings, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_stopped_run_by_epochs_ends_with_a_full_evaluation():
-    run = Run(n=4, epochs=9, batch_size=128)
+def test_a_stopped_run_by_epochs_equals_the_shorter_run():
+    run = Run(n=4, epochs=9, batch_size=128, evaluation="full")
     assert_same(dsgd.train(replace(run, early_stopping=THIRD)), dsgd.train(replace(run, epochs=3)))
 
 

@@ -10,7 +10,7 @@ from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import ERRORS, SPECTRAL_GAP, Quantity, number_in
+from dsgd.quantities import ERRORS, SPECTRAL_GAP, Quantity, number_in, splits_of
 from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
 from dsgd.reports.measurements import AUTO, Points, at_common_steps, estimates_in, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
@@ -98,7 +98,9 @@ def warn_of_missing_curves(runs: Collection[History], columns: Sequence[str]) ->
     """Warn of each column that some run has measured only at the end."""
     for column in columns:
         column = column_of(runs, column)
-        if rows := next((rows for rows in runs if is_only_final(rows, column)), None):
+        # A logged column lacks step 0, so two rows show nothing.
+        telling = (rows for rows in runs if len(rows) > 2 or splits_of(column))
+        if rows := next((rows for rows in telling if is_only_final(rows, column)), None):
             remedy = how_to_measure(rows, column)
             warnings.warn(f"{column} was measured only at the end; for a curve, {remedy}", stacklevel=2)
 

@@ -210,20 +210,19 @@ def _on_shares(
     replicas, examples = _sizes_of_pass(network, split)
     if network.model_loss:  # that is one number for a pass
         replicas = 1
-    here, places = peers.here(params.rows), peers.places(params.rows)
-    sums = params.matrix.new_zeros(2)
-    for start in range(0, len(here), replicas):
+    indices = torch.tensor(shares[peers.places(params.rows)], device=split.y.device)
+    sums = params.matrix.new_zeros(params.rows, 2)
+    for start in range(0, params.rows, replicas):
         block = slice(start, start + replicas)
-        rows = params.like(params.matrix[here[block]])
-        indices = torch.tensor(shares[places[block]], device=split.y.device)
-        for part in indices.split(max(1, examples // rows.rows), dim=1):
+        rows = params.like(params.matrix[block])
+        for part in indices[block].split(max(1, examples // rows.rows), dim=1):
             x, y = (tensor[part.flatten()].unflatten(0, part.shape) for tensor in (split.x, split.y))
             with torch.no_grad():
                 scores = Batch(network, x, y).scores(rows)
-            for total, each in zip(sums, scores, strict=True):
+            for total, each in zip(sums[block].T, scores, strict=True):
                 if each is not None:
-                    total += (each * weights[part]).sum()
-    loss, accuracy = peers.total(sums) / len(split.y)
+                    total += (each * weights[part]).sum(dim=1)
+    loss, accuracy = peers.joined(sums).sum(dim=0) / len(split.y)
     return loss, accuracy if network.has_hits else None
 
 

@@ -53,11 +53,11 @@ class Peers:
         return [row for row, replica in enumerate(self.communicator.rows) if replica in counted]
 
     def places(self, rows: int) -> list[int]:
-        """Return the position among all counted replicas of each row that is `here`."""
+        """Return the position among the counted replicas of each of this worker's rows, or else 0."""
         if self.communicator is None:
             return list(range(rows))
-        own = {*self.communicator.rows}
-        return [place for place, replica in enumerate(self.counted) if replica in own]
+        places = {replica: place for place, replica in enumerate(self.counted)}
+        return [places.get(replica, 0) for replica in self.communicator.rows]
 
     def joined(self, rows: Tensor) -> Tensor:
         """Return the values (n, ...) of all counted replicas, given those (rows, ...) of the replicas here."""

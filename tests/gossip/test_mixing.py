@@ -34,7 +34,7 @@ WAYS = ("dense", "compiled", "by_rows", "sparse")
 def way(request, monkeypatch):
     if request.param == "compiled":
         pytest.importorskip("numba")
-    monkeypatch.setattr(mixing, "way_of", lambda *_: request.param)
+    monkeypatch.setattr(mixing, "way_of", lambda *_, **__: request.param)
     monkeypatch.setattr(mixing, "ROW_PART", 16)
     monkeypatch.setattr(mixing, "COLUMNS", 16)
     return str(request.param)
@@ -179,7 +179,7 @@ def test_a_spare_sum_gives_its_memory(way):
 def test_what_a_step_remembers_is_not_overwritten(small, monkeypatch, optimizer, gradient):
     run = small(optimizer=optimizer, gradient=gradient, learning_rate=Constant(0.01), steps=6)
     expected = simulate(Simulation(run, Local(run.n), torch.device("cpu"))).params
-    monkeypatch.setattr(mixing, "way_of", lambda *_: "by_rows")
+    monkeypatch.setattr(mixing, "way_of", lambda *_, **__: "by_rows")
     found = simulate(Simulation(run, Local(run.n), torch.device("cpu"))).params
     torch.testing.assert_close(found, expected, rtol=1e-9, atol=1e-12)
 
@@ -198,6 +198,6 @@ class Parameters:
 def test_a_gradient_may_be_the_parameters_themselves(small, monkeypatch):
     run = small(gradient=Parameters(), starts="own", steps=3)
     expected = simulate(Simulation(run, Local(run.n), torch.device("cpu"))).params
-    monkeypatch.setattr(mixing, "way_of", lambda *_: "by_rows")
+    monkeypatch.setattr(mixing, "way_of", lambda *_, **__: "by_rows")
     found = simulate(Simulation(run, Local(run.n), torch.device("cpu"))).params
     torch.testing.assert_close(found, expected, rtol=1e-12, atol=1e-14)

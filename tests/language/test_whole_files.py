@@ -13,6 +13,7 @@ from dsgd.data import HeldOut, Text, sampling
 from dsgd.data.builtin import text_files
 from dsgd.data.builtin.text_files import Windows
 from dsgd.errors import InputError, KnobError
+from dsgd.metrics import Accuracy
 from dsgd.training.validation.fit import check
 from tests.helpers.language_models import LastPosition
 
@@ -81,7 +82,7 @@ def test_a_domain_keeps_its_size_and_a_file_a_given_one():
 @pytest.mark.parametrize(
     "settings",
     [
-        {"tokens": 64, "steps": None, "out": "run", "twins": ["centralized"], "metrics": ["accuracy"]},
+        {"tokens": 64, "steps": None, "out": "run", "twins": ["centralized"], "metrics": [Accuracy(2000)]},
         {"model": LastPosition, "task.partition": "shards"},
         {"loss": torch.nn.CrossEntropyLoss(), "task": {"name": "validated", "size": 5}},
     ],

@@ -16,7 +16,7 @@ from dsgd.config import load
 from dsgd.training.provenance.fingerprint import NUMERICS
 
 KEPT = Path(__file__).with_name("numerics.json")
-SMALL = "topology.n=4 steps=4 batch_size=8 dtype=float64 measure_every=4"
+SMALL = "topology.n=4 steps=4 batch_size=8 dtype=float64 measure_every=4 evaluation=full"
 DIGITS = "task=digits task.train_size=128 model.widths=[8]"
 RUNS = {
     "consensus": "topology.weights=lazy metrics=[consensus,accuracy,equivalence]",

@@ -200,7 +200,7 @@ def test_the_estimate_of_memory_grows_with_a_twins_rows_and_memories(small):
 )
 def test_a_run_with_twins_takes_what_was_estimated(small, settings, monkeypatch):
     monkeypatch.setitem(GAPS, "heap", (1, 1))  # a count of tensors sees none
-    run = small(model={"name": "mlp", "widths": [300, 300]}, n=8, steps=2, **settings)
+    run = small(model={"name": "mlp", "widths": [300, 300]}, n=8, steps=2, metrics=["accuracy"], **settings)
     with bytes_of_tensors() as taken:
         dsgd.train(run)
     assert 0.85 < taken.most / needed(run) <= 1.15

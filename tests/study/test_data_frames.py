@@ -36,7 +36,8 @@ def test_a_frame_has_a_row_per_run_and_step():
 def test_the_frame_of_a_result_has_its_history(result):
     pytest.importorskip("pandas")
     scalars = [{name: value for name, value in row.items() if not isinstance(value, list)} for row in result.history]
-    assert result.to_dataframe().to_dict("records") == scalars
+    frame = result.to_dataframe()
+    assert frame.astype(object).where(frame.notna(), None).to_dict("records") == scalars
 
 
 def test_without_pandas_the_error_says_what_to_install(result, monkeypatch):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from tempfile import TemporaryDirectory
+from functools import cache, partial
+from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any
 
 import dsgd
@@ -101,8 +101,11 @@ def _warm_up_digits() -> None:
 
 
 def _seconds_in_folder(job: Callable[..., object], **settings: Any) -> float:
-    def in_new_folder() -> None:
-        with TemporaryDirectory() as folder:
-            job(out=f"{folder}/runs", progress=False, **settings)
+    folder = mkdtemp(dir=_all_folders().name)
+    return cpu_seconds(lambda: job(out=f"{folder}/runs", progress=False, **settings))
 
-    return cpu_seconds(in_new_folder)
+
+@cache
+def _all_folders() -> TemporaryDirectory[str]:
+    """Keep the runs until the process ends. Right after many deletions, ext4 takes much longer to create files."""
+    return TemporaryDirectory()

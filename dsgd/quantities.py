@@ -190,9 +190,10 @@ def splits_of(text: str) -> list[str]:
 
 def sample_of(row: Mapping[str, Any], column: str) -> list[int]:
     """Return the numbers of examples on which a row's column is an estimate; none if the column is exact."""
-    size = SHARE if "replica" in column else SAMPLE
-    if "own_" in column:
+    is_of_metric_perplexity = "perplexity" in column and "train_loss_mean_model" in row  # `token_loss` lacks that
+    if "own_" in column or is_of_metric_perplexity:
         return []
+    size = SHARE if "replica" in column else SAMPLE
     return [row[name] for split in splits_of(column) if (name := size.format(split)) in row]
 
 

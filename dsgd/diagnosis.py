@@ -89,9 +89,8 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     algorithm, attack = (_part_name(config.get(key)) for key in ("algorithm", "attack"))
     # With personal parameters nobody uses the averaged model, and the replicas are meant to differ.
     personal = bool(config.get("local_parameters"))
-    curves = (
-        (name, _curve(_on_first_examples(rows, name), name)) for name in ((PERSONAL_LOSS,) if personal else LOSSES)
-    )
+    losses = (PERSONAL_LOSS,) if personal else LOSSES
+    curves = ((name, _curve(_on_first_examples(rows, name), name)) for name in losses if name in rows[0])
     column, loss = next(((name, curve) for name, curve in curves if 0 in curve and len(curve) > 1), ("", {}))
     if not loss:
         return []
@@ -203,7 +202,8 @@ def _runaway(rows: Rows, loss: Mapping[int, float]) -> str:
 
 
 def _curve(rows: Rows, column: str) -> dict[int, float]:
-    return {row["step"]: value for row in rows if "step" in row and (value := number_in(row.get(column))) is not None}
+    measured = (row for row in rows if column in row and "step" in row)
+    return {row["step"]: value for row in measured if (value := number_in(row[column])) is not None}
 
 
 def _part_name(part: object) -> object:

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from benchmarks import convex
 from tests.helpers.readme import README, ROOT
 from tests.language.test_runs import TEXT, stand_in
 
@@ -17,7 +18,7 @@ GALLERY = (ROOT / "docs" / "start" / "gallery.md").read_text("utf-8")
 REPEATED, _, CONFIGURED = GALLERY.partition("\n## Configured")
 CONVEX = (ROOT / "benchmarks" / "results" / "convex.md").read_text("utf-8")
 LANGUAGE = (ROOT / "benchmarks" / "results" / "language_models.md").read_text("utf-8")
-TIMES = re.findall(r"^\| (\d): `(\w+\.py)` .* \| ([\d.]+) and ([\d.]+) s \|$", CONVEX, re.M)
+DEFAULTS = (ROOT / "benchmarks" / "results" / "defaults.md").read_text("utf-8")
 
 
 def entry_of(script):
@@ -44,17 +45,19 @@ def test_every_protocol_is_listed_as_not_run():
     assert sorted(re.findall(r"\[(\w+\.yaml)\]", CONFIGURED)) == sorted(files)
 
 
-@pytest.mark.parametrize("row", range(5))
-def test_a_convex_entry_has_the_time_and_numbers_of_the_benchmark(row):
-    number, script, seconds, _ = TIMES[row]
+@pytest.mark.parametrize(("number", "name"), enumerate(convex.SCRIPTS, start=1))
+def test_a_convex_entry_has_the_time_and_numbers_of_the_benchmarks(number, name):
+    (seconds,) = re.findall(rf"^\| `{name}`: .* \| ([\d.]+) and [\d.]+ s \| same numbers \|$", DEFAULTS, re.M)
     measured = re.findall(rf"^\| {number} \| [^|]* \| ([-\d.]+)[ ;][^|]*\| (\S+) \| yes \|$", CONVEX, re.M)
-    assert f"{script}), {seconds} s" in entry_of(script)
-    assert set(compared_numbers(entry_of(script))) <= set(measured)
+    entry = entry_of(f"{name}.py")
+    assert f"{name}.py), {seconds} s" in entry
+    assert set(compared_numbers(entry)) <= set(measured)
 
 
-def test_readme_has_the_range_of_the_convex_times():
-    ours, numpy = ([float(row[column]) for row in TIMES] for column in (2, 3))
-    assert f"{min(ours):.0f}–{max(ours):.0f} s, against NumPy's {min(numpy):.2f}–{max(numpy):.0f} s" in README
+def test_readme_has_the_cost_of_a_short_convex_run():
+    ((runs, *seconds),) = re.findall(r"^\| `grid`: (\d+) .* \| ([\d.]+) and ([\d.]+) s \|", DEFAULTS, re.M)
+    ours, numpy = (1000 * float(total) / int(runs) for total in seconds)
+    assert f"costs {ours:.0f} ms, against NumPy's {numpy:.0f} ms" in README
 
 
 def test_nanogpt_has_the_time_and_losses_of_the_benchmark():

@@ -201,14 +201,14 @@ def test_the_table_of_the_equivalence_is_that_of_the_committed_claims():
 @pytest.mark.parametrize(
     ("benchmark", "job", "sentence"),
     [
-        ("small_runs", "built-in model, 10,000 steps, CPU time", "of 10,000 steps take {} times as long"),
-        ("language_models", "dsgd with the default evaluations", "takes {} times as long as in its `train.py`"),
-        ("jobs", "`epochs=10`", "take {} times as long as one LeNet-5"),
-        ("jobs", "`steps=469`", "for 469 steps that ratio is {},"),
-        ("jobs", "`steps=469 evaluation=light`", "or {} with `evaluation=light`"),
+        ("defaults", "`lenet`: [^|]*", "LeNet-5 replicas take {:.1f} times as long"),
+        ("defaults", "`graphs`: [^|]*", "15 runs on the digits {:.1f} times"),
+        ("defaults", "`lstm`: [^|]*", "LSTMs {:.1f} times"),
+        ("defaults", "`noisy`: [^|]*", "One long run takes {:.0f} times as long"),
+        ("language_models", "dsgd with the default evaluations", "takes {:.1f} times as long as in its `train.py`"),
     ],
 )
 def test_the_speed_in_readme_is_that_of_the_benchmarks(benchmark, job, sentence):
     page = (ROOT / "benchmarks" / "results" / f"{benchmark}.md").read_text("utf-8")
     (ratio,) = re.findall(rf"^\| {job} \| [^|]* \| ([\d.]+) \|", page, re.M)
-    assert sentence.format(f"{float(ratio):.1f}") in " ".join((ROOT / "README.md").read_text("utf-8").split())
+    assert sentence.format(float(ratio)) in " ".join((ROOT / "README.md").read_text("utf-8").split())

@@ -45,7 +45,7 @@ def test_every_protocol_is_listed_as_not_run():
     assert sorted(re.findall(r"\[(\w+\.yaml)\]", CONFIGURED)) == sorted(files)
 
 
-@pytest.mark.parametrize(("number", "name"), enumerate(convex.SCRIPTS, start=1))
+@pytest.mark.parametrize(("number", "name"), [*enumerate(convex.SCRIPTS, start=1)])
 def test_a_convex_entry_has_the_time_and_numbers_of_the_benchmarks(number, name):
     (seconds,) = re.findall(rf"^\| `{name}`: .* \| ([\d.]+) and [\d.]+ s \| same numbers \|$", DEFAULTS, re.M)
     measured = re.findall(rf"^\| {number} \| [^|]* \| ([-\d.]+)[ ;][^|]*\| (\S+) \| yes \|$", CONVEX, re.M)

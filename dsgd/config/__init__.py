@@ -83,7 +83,10 @@ def load_config(path: str | Path | Mapping[str, Any] | None = None, overrides: S
 def load(path: str | Path | Mapping[str, Any] | None, overrides: Sequence[str] = ()) -> Config:
     """Read a configuration from a file, a mapping or overrides alone, and check its graph, data and files."""
     file = Path(path) if isinstance(path, str | Path) else None
-    content = plain_containers(path) if isinstance(path, Mapping) else content_of(file) if file else {}
+    if isinstance(path, Mapping):
+        content = with_current_evaluation(plain_containers(path))
+    else:
+        content = content_of(file) if file else {}
     given, problems = _overridden(content, overrides)
     stem = file.stem if file else None
     values, more = attempted({"config": lambda: read(given, stem)})

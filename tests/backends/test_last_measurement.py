@@ -36,7 +36,7 @@ def test_a_failure_at_the_end_leaves_the_replicas_and_a_resume_only_measures(sma
     file.write_text("1")
     whole = dsgd.train(run)
     torch.testing.assert_close(alone.value.result.params, whole.params)
-    assert [row["step"] for row in alone.value.result.history] == [0]
+    assert [row["step"] for row in alone.value.result.history] == [0, 1, 2]
     torch.testing.assert_close(read_ensemble(out), whole.params)
     close(dsgd.train(run, out=out, resume=True, backend=backend, observers=[seen]), whole)
     assert seen.steps == [0]

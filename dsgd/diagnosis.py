@@ -1,4 +1,4 @@
-"""Tell from a run's evaluations that it failed to learn or that its replicas oscillate, and name the likely remedy.
+"""Tell from a run's evaluations that it failed to learn or that its replicas flew apart, and name the likely remedy.
 
 Nothing here is stored, so every folder is judged by the same rules. The thresholds are empirical:
 `python -m benchmarks.diagnosis` counts their false alarms and misses.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +18,7 @@ from dsgd.quantities import SUBOPTIMALITY, number_in, sample_of
 
 Rows = Sequence[Mapping[str, Any]]
 
-ROSE, STALLED, OSCILLATES = "loss rose", "loss stalled", "replicas oscillate"
+ROSE, STALLED, FLEW_APART = "loss rose", "loss stalled", "replicas flew apart"
 INITIAL_LOSS = "initial_loss_not_finite"  # the event
 LOSSES = ("train_loss_mean_model", "test_loss_mean_model", "perplexity_mean_model", SUBOPTIMALITY)
 PERSONAL_LOSS = "own_test_loss_replicas_mean"
@@ -26,36 +26,8 @@ UNCHANGED = 0.01  # a loss within this fraction of its initial value has neither
 PATIENCE = 100  # the steps after which an unchanged loss counts as stalled
 EXCESS = 0.2  # the fraction by which one loss must exceed another to count as clearly higher
 LEAST_EXCESS = 0.04  # the same excess over the initial loss; near a loss of 0, ratios are noise
-LEAST_CURVATURE = 0.15  # times the learning rate; replicas that only drift apart have about 0.1 or less
 RUNAWAY = 10  # the growth of the consensus distance that counts as an explosion
 EXPLOSION = 10  # the same for the loss
-# Not adapt_then_combine and ad_psgd: mixing after the update, or in random pairs, damps the oscillation, so an excess
-# loss is noise or non-IID drift. Nor a custom algorithm: its order is unknown, and its replicas may differ by design.
-CAN_OSCILLATE = [
-    "consensus",
-    "dsgd",
-    "combine_then_adapt",
-    "centralized",
-    "extra",
-    "exact_diffusion",
-    "d2",
-    "diging",
-    "gradient_tracking",
-    "momentum_tracking",
-    "qg_dsgdm",
-    "decentlam",
-    "diloco",
-    "noloco",
-    "slowmo",
-    "streaming_diloco",
-    "sparse_loco",
-    "sparta",
-    "relay_sgd",
-    "choco",
-    "push_sum",
-    "overlapped_gossip",
-    "compressed_diloco",
-]
 
 
 @dataclass(frozen=True)
@@ -68,13 +40,6 @@ class Symptom:
 
     def __str__(self) -> str:
         return f"{self.name}: {self.evidence}; {self.remedy}"
-
-
-UNJUDGED = Symptom(
-    "not judged for oscillation",
-    "the check does not apply to this run's algorithm, local steps or metrics",
-    "their replicas may oscillate too",
-)
 
 
 def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
@@ -100,12 +65,10 @@ def diagnose(rows: Rows, config: Mapping[str, Any]) -> list[Symptom]:
     found, remedy = [], "try a lower lr"
     if attack not in (None, "none"):
         remedy = "try an aggregation rule that withstands the attack, or a lower lr"
-    # In local steps, non-IID replicas drift apart in steep directions too.
-    excess = _excess_loss(rows, first) if config.get("local_steps", 1) == 1 else ""
-    if _can_oscillate(config) and (evidence := _runaway(rows, loss) or excess):
+    if not personal and (evidence := _runaway(rows, loss)):
         if algorithm == "consensus":  # if the loss rose, the learning rate may be too high for either order
             remedy = remedy.replace("try", f"try algorithm=adapt_then_combine{' and' if rose else ', or'}")
-        found.append(Symptom(OSCILLATES, evidence, remedy))
+        found.append(Symptom(FLEW_APART, evidence, remedy))
 
     evidence = f"{column} went from {first:.4g} to {last:.4g} in {step} step{'s' * (step != 1)}"
     if rose:
@@ -129,34 +92,6 @@ def _should_improve(rows: Rows, config: Mapping[str, Any]) -> bool:
     return not only_gossips and _part_name(config.get("pretraining")) in (None, "scratch")
 
 
-def _can_oscillate(config: Mapping[str, Any]) -> bool:
-    algorithm = _part_name(config.get("algorithm"))
-    return not config.get("local_parameters") and (algorithm is None or algorithm in CAN_OSCILLATE)
-
-
-def is_judged(rows: Rows, config: Mapping[str, Any]) -> bool:
-    """Return True if both checks for oscillation apply to a run, or if it has no result that a mark could favour."""
-    if not rows or "diverged" in rows[-1]:
-        return True
-    has_losses = any(_curve(rows, f"{split}_loss_replicas_mean") for split in ("train", "test"))
-    has_curves = any(0 in _curve(rows, column) for column in LOSSES) and bool(_curve(rows, "trace_xi"))
-    return has_losses and has_curves and _can_oscillate(config) and config.get("local_steps", 1) == 1
-
-
-def with_unjudged(runs: Iterable[Sequence[Symptom]], judged: Callable[[int], bool]) -> list[list[Symptom]]:
-    """Return the symptoms of compared runs. If one oscillates, those that the checks skip get `UNJUDGED`.
-
-    `judged` answers for the run with an index. It may read files, so it is asked only where the answer matters.
-    """
-    compared = [[*symptoms] for symptoms in runs]
-    oscillates = [any(one.name == OSCILLATES for one in symptoms) for symptoms in compared]
-    if any(oscillates):
-        for index, symptoms in enumerate(compared):
-            if not oscillates[index] and not judged(index):
-                symptoms.append(UNJUDGED)
-    return compared
-
-
 def loss_explosion(rows: Rows, factor: float = EXPLOSION, columns: Sequence[str] = LOSSES) -> str:
     """Return the evidence that the last finite loss is far above the first; else ""."""
     for column in columns:
@@ -171,23 +106,6 @@ def initial_loss_warning(row: Mapping[str, Any]) -> str:
     for column in ("train_loss_mean_model", "validation_loss_mean_model", "test_loss_mean_model"):
         if isinstance(loss := row.get(column), float) and not math.isfinite(loss):
             return f"warning: {column} is {loss} before the first step; check the data, the model and the loss"
-    return ""
-
-
-def _excess_loss(rows: Rows, initial: float) -> str:
-    """Return the evidence that the replicas jump across a narrow valley, in which their average lies; else ""."""
-    traces, rates = _curve(rows, "trace_xi"), _curve(rows, "lr")
-    for split in ("train", "test"):
-        replicas, averaged = (_curve(rows, f"{split}_loss_{whose}") for whose in ("replicas_mean", "mean_model"))
-        step = max(averaged, default=-1)
-        if step in replicas and traces.get(step):
-            # To second order the excess is Tr(H Xi) / 2, so 2 excess / Tr Xi is the mean curvature along the replicas'
-            # deviations. Updates overshoot where lr times the curvature is large; drift lies in flat directions.
-            excess = replicas[step] - averaged[step]
-            steep = rates.get(step, 0) * 2 * excess / traces[step] > LEAST_CURVATURE
-            large = excess > max(EXCESS * abs(averaged[step]), LEAST_EXCESS * abs(initial))
-            evidence = f"their mean {split} loss is {replicas[step]:.3g}, the averaged model's {averaged[step]:.3g}"
-            return evidence if steep and large else ""
     return ""
 
 
@@ -218,11 +136,6 @@ def diagnose_folder(rows: Rows, folder: Path | None) -> list[Symptom]:
     return found
 
 
-def is_judged_folder(rows: Rows, folder: Path | None) -> bool:
-    """Return `is_judged` by the configuration in a run's folder."""
-    return is_judged(rows, _config_in(folder) if folder else {})
-
-
 def _config_in(folder: Path) -> Mapping[str, Any]:
     from dsgd.storage.run_folder import read_config  # training needs no YAML
 
@@ -235,5 +148,4 @@ def count_symptoms(runs: Iterable[Sequence[Symptom]]) -> list[str]:
     """Return a sentence for each symptom and remedy, with the number of runs that have it."""
     runs = list(runs)
     counts = Counter((one.name, one.remedy) for symptoms in runs for one in symptoms)
-    ordered = sorted(counts, key=lambda pair: pair[0] == UNJUDGED.name)
-    return [f"{name} in {counts[name, remedy]} of {len(runs)} runs; {remedy}" for name, remedy in ordered]
+    return [f"{name} in {count} of {len(runs)} runs; {remedy}" for (name, remedy), count in counts.items()]

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
-from dsgd.diagnosis import Symptom, count_symptoms, diagnose, is_judged, with_unjudged
+from dsgd.diagnosis import Symptom, count_symptoms, diagnose
 from dsgd.errors import one_line
 from dsgd.quantities import MAIN_COLUMNS, number_in
 from dsgd.reports import measurements
@@ -76,8 +75,7 @@ class Comparison:
 
     @cached_property
     def symptoms(self) -> list[list[Symptom]]:
-        runs = [(record.rows, record.config) for record in self.records]
-        return with_unjudged(starmap(diagnose, runs), lambda index: is_judged(*runs[index]))
+        return [diagnose(record.rows, record.config) for record in self.records]
 
     @cached_property
     def tables(self) -> list[Table]:

@@ -47,9 +47,8 @@ class Entry:
         remark: The runs behind the number if they are not the usual ones, such as "2 of 3".
         best: It is printed in bold.
         ends: The interval of a median, in the column's unit.
-        flagged: One of its runs failed to learn or oscillates. It is printed with a dagger.
+        flagged: One of its runs failed to train. It is printed with a dagger.
         far: A seed that is far from the others, with its value, such as "seed 1: 34.8".
-        unjudged: Other cells oscillate, and dsgd cannot tell if this one does. It is printed with a double dagger.
     """
 
     text: str
@@ -60,11 +59,10 @@ class Entry:
     ends: tuple[float, float] | None = None
     flagged: bool = False
     far: str = ""
-    unjudged: bool = False
 
-    def marked(self, text: str, bold: str, dagger: str = " †", double_dagger: str = " ‡") -> str:
+    def marked(self, text: str, bold: str, dagger: str = " †") -> str:
         """Return this form of the cell's text with the remark, and in the pattern `bold` if it is the best."""
-        text = (bold % text if self.best else text) + dagger * self.flagged + double_dagger * self.unjudged
+        text = (bold % text if self.best else text) + dagger * self.flagged
         return text + "".join(f" ({remark})" for remark in (self.remark, self.far) if remark)
 
 
@@ -134,8 +132,6 @@ class PaperTable:
         footnotes = []
         if any(entry.flagged for row in self.entries for entry in row):
             footnotes.append(rf"$^\dagger$ {escaped(self._flag_note)}")
-        if any(entry.unjudged for row in self.entries for entry in row):
-            footnotes.append(r"$^\ddagger$ Not judged for oscillation.")
         if self.far_seeds:
             footnotes.append(escaped(FAR_NOTE))
         parts += [rf"\multicolumn{{{len(self.heads)}}}{{l}}{{\footnotesize {note}}} \\" for note in footnotes]
@@ -160,8 +156,8 @@ class PaperTable:
                 columns.append([f"{head}, {name}", *(_exact(entry.ends and entry.ends[side]) for entry in entries)])
             if any(entry.remark for entry in entries):
                 columns.append([f"{head}, runs", *(entry.remark for entry in entries)])
-            if any(entry.flagged or entry.unjudged for entry in entries):
-                flags.append([f"{head}, warning", *map(_warning_in_csv, entries)])
+            if any(entry.flagged for entry in entries):
+                flags.append([f"{head}, warning", *("yes" if entry.flagged else "" for entry in entries)])
         return csv_text(zip(*columns, *flags, strict=True))
 
     def save(self, path: str | Path) -> None:
@@ -264,12 +260,6 @@ def _exact(number: float | None) -> str:
     return "" if number is None else f"{number:.12g}"
 
 
-def _warning_in_csv(entry: Entry) -> str:
-    if entry.flagged:
-        return "yes"
-    return "not judged" if entry.unjudged else ""
-
-
 def _label_in_latex(text: str) -> str:
     """Return LaTeX that prints a text as it is, apart from the formulas and citations of labels."""
     pieces = pieces_of(text)
@@ -283,7 +273,7 @@ def _in_latex(entry: Entry) -> str:
     if entry.mean is not None:
         text = re.sub(r"^(\(?)-", r"\1$-$", text)
         text = re.sub(r"e\+?(-?)0*(\d+)$", r"$\\times 10^{\1\2}$", text)
-    return entry.marked(text, r"\textbf{%s}", r"$^\dagger$", r"$^\ddagger$")
+    return entry.marked(text, r"\textbf{%s}", r"$^\dagger$")
 
 
 def escaped(value: object) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
-from dsgd.diagnosis import UNJUDGED, Symptom, count_symptoms, with_unjudged
+from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import bad_value
 from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, UNITS, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
@@ -183,7 +183,7 @@ def table(
     if not any(entry.best for entry in _entries_of(blocks)):
         compared = ""
 
-    run_symptoms = _symptoms_of(grid.arms, symptoms or {})
+    run_symptoms = [symptoms.get(key, ()) if symptoms else () for key in grid.arms.keys]
     if layout.flag:
         blocks = _with_daggers(grid, blocks, means, run_symptoms)
     else:
@@ -217,15 +217,8 @@ def table(
         costs=_costs(grid, costs),
         constant=_constant_columns(grid, layout),
         far_seeds=far_seeds,
-        symptoms=[*dict.fromkeys(symptom.name for symptom in chain(*run_symptoms) if symptom != UNJUDGED)],
+        symptoms=[*dict.fromkeys(symptom.name for symptom in chain(*run_symptoms))],
     )
-
-
-def _symptoms_of(arms: Arms, symptoms: Mapping[Key, Sequence[Symptom]]) -> list[list[Symptom]]:
-    """Return the symptoms of the table's runs. Its rows may leave out those that oscillate, and then none gets ‡."""
-    own = [symptoms.get(key, ()) for key in arms.keys]
-    failures = [[symptom for symptom in some if symptom != UNJUDGED] for some in own]
-    return with_unjudged(failures, lambda run: UNJUDGED not in own[run])
 
 
 def _outcomes(arms: Arms, measured: Sequence[str], layout: Layout) -> list[Outcome]:
@@ -261,12 +254,12 @@ def _with_daggers(
     grid: _Grid, blocks: Sequence[Block], means: Sequence[Outcome], run_symptoms: Sequence[Sequence[Symptom]]
 ) -> list[Block]:
     """Flag the cells in which a run has a symptom. The first blocks are those of `means`."""
-    found = {place: {*chain(*(run_symptoms[run] for run in runs))} for place, runs in grid.cells.items()}
+    failed = {place: any(run_symptoms[run] for run in runs) for place, runs in grid.cells.items()}
 
     def with_marks(place: Place, entry: Entry) -> Entry:
         if entry == NOTHING:  # such as a column that only another method logs
             return entry
-        return replace(entry, flagged=bool(found[place] - {UNJUDGED}), unjudged=UNJUDGED in found[place])
+        return replace(entry, flagged=failed[place])
 
     # Failed training does not call the bytes or the seconds of a run into question, unless the table has nothing else.
     spared = {number for number, quantity in enumerate(means) if quantity.column in ("bytes_sent", SECONDS)}
@@ -570,10 +563,7 @@ def _stopping_notes(arms: Arms, means: Sequence[Outcome], selections: Mapping[Ke
 
 def _failure_notes(run_symptoms: Sequence[Sequence[Symptom]], unsupported: Mapping[Key, str] | None) -> list[str]:
     """Explain the daggers, and name the settings that are not supported."""
-    failures = ([one for one in symptoms if one != UNJUDGED] for symptoms in run_symptoms)
-    unjudged = ([one for one in symptoms if one == UNJUDGED] for symptoms in run_symptoms)
-    notes = [f"†: {sentence}." for sentence in count_symptoms(failures)]
-    notes += [f"‡: {sentence}." for sentence in count_symptoms(unjudged)]
+    notes = [f"†: {sentence}." for sentence in count_symptoms(run_symptoms)]
     if unsupported:
         names = dict.fromkeys(str(key.without([SEED])) for key in unsupported)
         notes.append(f"Not supported: {'; '.join(names)}.")

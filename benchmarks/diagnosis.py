@@ -1,17 +1,13 @@
-"""False alarms and misses of the warnings about failed training, on the runs of the committed studies.
+"""False alarms and misses of the warnings about failed training: `python -m benchmarks.diagnosis`.
 
-python -m benchmarks.diagnosis       # the stored logs, and 36 short runs on digits
-python -m benchmarks.diagnosis 8     # also retrain 8 runs of each study; needs Fashion-MNIST
-
-All parts judge by quantities that `dsgd.diagnosis` never reads. A run failed to learn if its test accuracy is below
-twice that of guessing. Replicas oscillate if their deviations from the mean reverse direction from step to step.
-The stored logs lack the columns that the check of oscillation needs, so a sample is retrained with the default metrics.
+Both parts judge by the test accuracy, which `dsgd.diagnosis` never reads. A stored run of a study failed to learn if
+its accuracy is below twice that of guessing. These logs lack the consensus distance, so short runs on the digits
+test the warning that the replicas flew apart.
 """
 
 from __future__ import annotations
 
 import json
-import sys
 import warnings
 from collections import Counter
 from collections.abc import Mapping
@@ -19,36 +15,14 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-import torch
-
 import dsgd
-from dsgd.diagnosis import LOSSES, OSCILLATES, PATIENCE, diagnose
+from dsgd.diagnosis import FLEW_APART, LOSSES, PATIENCE, diagnose
 
 RESULTS = Path(__file__).parents[1] / "experiments" / "results"
 FAILED = 0.2  # all studies have ten classes
-REVERSING = -0.6  # the cosine is -0.5 for independent noise, and -1 for deviations that flip their sign in every step
-LAST_STEPS = 12
+FAILED_ON_DIGITS = 0.5  # stable runs reach about 0.9
+RATES = (0.2, 0.5, 1.0, 2.0, 4.0)
 VERDICTS = {(True, True): "found", (True, False): "false alarm", (False, True): "missed", (False, False): "healthy"}
-
-
-class Reversals:
-    """A callback for a run with `snapshot_every=1` that keeps the honest replicas' deviations in the last steps."""
-
-    def __init__(self, run: dsgd.Run) -> None:
-        self.first, self.attackers = run.steps - LAST_STEPS, run.attackers
-        self.deviations: list[torch.Tensor] = []
-
-    def snapshotted(self, step: int, params: Mapping[str, torch.Tensor]) -> None:
-        if step > self.first:
-            w = torch.cat([leaf.reshape(len(leaf), -1) for leaf in params.values()], dim=1)
-            w = w[[j for j in range(len(w)) if j not in self.attackers]]
-            w = w - w[0]  # equal replicas then have no deviations from rounding
-            self.deviations.append((w - w.mean(dim=0)).flatten())
-
-    def cosine(self) -> float:
-        """Return the mean cosine of successive changes of the deviations. Changes ignore a constant non-IID drift."""
-        changes = torch.stack(self.deviations).diff(dim=0)
-        return float(torch.cosine_similarity(changes[1:], changes[:-1]).mean())
 
 
 def judge_log(stored: Mapping[str, Any]) -> str:
@@ -70,62 +44,55 @@ def checks_and_flags(stored: Mapping[str, Any]) -> list[str]:
     first, last = stored["rows"][0], stored["rows"][-1]
     if "diverged" in last or first["step"] or not first.keys() & LOSSES:
         return []
-    checks = {
-        "checked for a rise": True,
-        "checked for a stall": last["step"] >= PATIENCE,
-        "has consensus distances": sum("consensus_distance" in row for row in stored["rows"][1:]) > 1,
-        "has the replicas' loss": "trace_xi" in last and any(name.endswith("loss_replicas_mean") for name in last),
-    }
-    return [*filter(checks.get, checks), *(one.name for one in diagnose(stored["rows"], stored["config"]))]
+    checks = ["checked for a rise"]
+    if last["step"] >= PATIENCE:
+        checks.append("checked for a stall")
+    return [*checks, *(one.name for one in diagnose(stored["rows"], stored["config"]))]
 
 
-def judge_retrained(stored: Mapping[str, Any]) -> str:
-    """Retrain a stored run with the default metrics and without its twins."""
-    dropped = ("metrics", "twins", "fair_twins", "borrow_preconditioner", "plugins")
-    config = {key: value for key, value in stored["config"].items() if key not in dropped}
-    run = dsgd.load_config(config | {"snapshot_every": 1, "measure_every": (stored["summary"]["steps"] + 1) // 2})
-    return judge_run(run, stored["summary"]["label"])
-
-
-def judge_digits() -> Counter[str]:
-    """Judge runs at constant learning rates on both sides of the stability threshold, since the studies' are tuned."""
-    verdicts = Counter[str]()
-    graphs, algorithms = ("ring", "torus", "complete"), ("consensus", "gradient_tracking")
-    for graph, algorithm, partition, lr in product(graphs, algorithms, ("iid", "dirichlet"), (0.05, 0.2, 0.5)):
-        label = f"topology={graph} algorithm={algorithm} task.partition={partition} lr={lr}"
-        run = dsgd.load_config(None, f"task=digits steps=100 batch_size=16 seed=7 snapshot_every=1 {label}".split())
-        verdicts[judge_run(run, label)] += 1
-    return verdicts
-
-
-def judge_run(run: dsgd.Run, label: str) -> str:
-    """Train a run, and compare the warning of oscillation with the replicas' movement."""
-    reversals: Any = Reversals(run)
-    result = dsgd.train(run, observers=[reversals])
-    warned, cosine = any(one.startswith(OSCILLATES) for one in result.warnings), reversals.cosine()
-    verdict = VERDICTS[warned, cosine < REVERSING]
-    losses = ", ".join(f"{of} {result.history[-1][f'train_loss_{of}']:.3f}" for of in ("mean_model", "replicas_mean"))
-    print(f"  {verdict}: {label}: cosine {cosine:.2f}, {losses}", flush=True)
+def judge_run(label: str) -> str:
+    """Train a short run on the digits, and compare the warning that its replicas flew apart with its accuracy."""
+    run = dsgd.load_config(None, f"task=digits steps=100 batch_size=16 seed=7 {label}".split())
+    try:
+        result = dsgd.train(run)
+    except dsgd.Diverged:
+        return "diverged"
+    accuracy = result.history[-1]["test_accuracy_mean_model"]
+    flew_apart = any(warning.startswith(FLEW_APART) for warning in result.warnings)
+    verdict = VERDICTS[flew_apart, accuracy < FAILED_ON_DIGITS]
+    if verdict == "missed" and result.warnings:
+        return "found by the loss alone"
+    if verdict != "healthy":
+        names = [warning.partition(":")[0] for warning in result.warnings]
+        print(f"  {verdict}: {label}: accuracy {accuracy:.2f}, {names}", flush=True)
     return verdict
 
 
-def main(sample: int = 0) -> None:
-    logs, flags, retrained = Counter[str](), Counter[str](), Counter[str]()
+def judge_digits() -> Counter[str]:
+    """Count the verdicts of short runs, for both update orders, a correction and unstable aggregation rules."""
+    verdicts = Counter[str]()
+    graphs = ("ring", "torus", "complete")
+    algorithms = ("consensus", "adapt_then_combine", "gradient_tracking")
+    methods = [f"topology={graph} algorithm={algorithm}" for graph, algorithm in product(graphs, algorithms)]
+    methods += [f"topology=torus aggregation={rule}" for rule in ("trimmed_mean", "median")]
+    for method, partition, lr in product(methods, ("iid", "dirichlet"), RATES):
+        verdicts[judge_run(f"{method} task.partition={partition} lr={lr}")] += 1
+    return verdicts
+
+
+def main() -> None:
+    logs, flags = Counter[str](), Counter[str]()
     for file in sorted(RESULTS.rglob("runs.jsonl")):
         print(file.parent.relative_to(RESULTS))
         runs = [json.loads(line) for line in file.read_text(encoding="utf-8").splitlines()]
         logs.update(map(judge_log, runs))
         flags.update(name for one in runs for name in checks_and_flags(one))
-        if file.parent.name != "long":  # those take minutes each
-            # The runs are sorted by a hash, so the last ones are a random sample.
-            finished = [one for one in runs if one["summary"]["status"] == "ok" and one["config"]["topology"]["n"] > 1]
-            retrained.update(map(judge_retrained, finished[::-1][:sample]))
     print(f"failed to learn, {logs.total()} stored logs: {dict(logs)}")
     print(f"checks and flags of the stored logs: {dict(flags)}")
-    print(f"oscillation, {retrained.total()} retrained runs: {dict(retrained)}")
-    print(f"oscillation, digits: {dict(judge_digits())}")
+    digits = judge_digits()
+    print(f"{FLEW_APART}, {digits.total()} runs on digits: {dict(digits)}")
 
 
 if __name__ == "__main__":
     warnings.simplefilter("ignore", UserWarning)  # the verdicts report them
-    main(*map(int, sys.argv[1:]))
+    main()

@@ -1,39 +1,44 @@
-"""A run that failed to learn, or whose replicas oscillate, says so wherever its results are shown."""
+"""A run that failed to learn, or whose replicas flew apart, says so wherever its results are shown."""
 
 import csv
 import json
 import warnings
+from collections import deque
 from dataclasses import replace
 
 import pytest
+import torch
 
 import dsgd
-from benchmarks.diagnosis import Reversals
-from dsgd.algorithms import ALGORITHMS
-from dsgd.algorithms.traits import is_built_in
 from dsgd.cli.results.sweep_tables import csv_of_runs
-from dsgd.diagnosis import (
-    CAN_OSCILLATE,
-    OSCILLATES,
-    ROSE,
-    STALLED,
-    UNJUDGED,
-    diagnose,
-    diagnose_folder,
-    is_judged,
-    with_unjudged,
-)
+from dsgd.diagnosis import FLEW_APART, ROSE, STALLED, diagnose, diagnose_folder
 from dsgd.reports.run import cards
 from dsgd.storage.run_record import read_record
 from dsgd.training.modifiers.aggregation import check_aggregation
 from tests.helpers.node_loops import example
 
 LOSS, REMEDY = "train_loss_mean_model", "algorithm=adapt_then_combine"
-VALLEY = {LOSS: 0.5, "train_loss_replicas_mean": 0.8, "trace_xi": 0.6, "lr": 0.3}
+APART = {LOSS: 1.5, "consensus_distance": 2.0}
 
 
 def log(last, first=2.0):
     return [{"step": 0, LOSS: first}, {"step": 50, LOSS: 1.0, "consensus_distance": 0.1}, {"step": 100} | last]
+
+
+class LastDeviations:
+    """A callback for a run with `snapshot_every=1` that keeps the replicas' deviations in the last 12 steps."""
+
+    def __init__(self):
+        self.deviations = deque(maxlen=12)
+
+    def snapshotted(self, step, params):
+        w = torch.cat([leaf.flatten(1) for leaf in params.values()], dim=1)
+        self.deviations.append((w - w.mean(dim=0)).flatten())
+
+    def cosine(self):
+        """Return the mean cosine of successive changes: 1 if the deviations creep, and -1 if they flip their sign."""
+        changes = torch.stack([*self.deviations]).diff(dim=0)
+        return float(torch.cosine_similarity(changes[1:], changes[:-1]).mean())
 
 
 @pytest.mark.parametrize(
@@ -52,17 +57,12 @@ def log(last, first=2.0):
         (log({LOSS: -2.01, "step": 99}, first=-2.0), {}, []),
         (log({LOSS: -1.0}, first=-2.0), {}, [ROSE]),
         (log({LOSS: None}), {}, []),
-        (log(VALLEY), {}, [OSCILLATES]),
-        (log(VALLEY), {"algorithm": "adapt_then_combine"}, []),
-        (log(VALLEY), {"algorithm": {"name": "ad_psgd"}}, []),
-        (log(VALLEY), {"algorithm": {"name": "dac", "tau": 0}}, []),
-        (log({LOSS: 1.5, "consensus_distance": 2.0}), {"algorithm": "dac"}, []),
-        (log(VALLEY | {"trace_xi": 6.0}), {}, []),  # drift
-        (log(VALLEY | {"trace_xi": 0.0}), {}, []),
-        (log(VALLEY, first=20.0), {}, []),  # nearly converged
-        (log({LOSS: 1.5, "consensus_distance": 2.0}), {}, [OSCILLATES]),
-        (log({LOSS: 1.5, "consensus_distance": 2.0}), {"local_steps": 8}, [OSCILLATES]),
-        ([{"step": 0, "test_loss_replicas_mean": 2.0, "trace_xi": 1.0}, *log({})], {}, []),
+        (log(APART), {}, [FLEW_APART]),
+        (log(APART), {"algorithm": "adapt_then_combine"}, [FLEW_APART]),
+        (log(APART), {"algorithm": {"name": "dac", "tau": 0}}, [FLEW_APART]),
+        (log(APART), {"local_steps": 8}, [FLEW_APART]),
+        (log(APART), {"local_parameters": ["head.*"]}, []),
+        (log(APART, first=20.0), {}, []),  # nearly converged
         (log({LOSS: 0.9, "consensus_distance": 2.0}), {}, []),
         (log({LOSS: 1.5, "consensus_distance": 0.2}), {}, []),
     ],
@@ -71,34 +71,14 @@ def test_the_symptoms_of_a_log(rows, config, names):
     assert [one.name for one in diagnose(rows, config)] == names
 
 
-CALM = log(VALLEY | {"train_loss_replicas_mean": 0.5})
-
-
-@pytest.mark.parametrize(
-    ("rows", "config", "judged"),
-    [
-        (CALM, {"algorithm": "gradient_tracking"}, True),
-        (CALM, {"algorithm": {"name": "Leaky", "beta": 0.5}}, False),
-        (CALM, {"algorithm": "adapt_then_combine"}, False),
-        (CALM, {"local_steps": 4}, False),
-        (CALM, {"local_parameters": ["head.*"]}, False),
-        (log({LOSS: 0.5, "trace_xi": 0.6}), {}, False),  # without the replicas' loss
-        (CALM[1:], {}, False),
-        ([*CALM, {"step": 101, "diverged": 1.0}], {"algorithm": "ad_psgd"}, True),
-    ],
-)
-def test_a_run_that_the_check_skips_is_marked_only_beside_an_oscillating_one(rows, config, judged):
-    own, oscillating = diagnose(rows, config), diagnose(log(VALLEY), {})
-    assert with_unjudged([own, oscillating], lambda _: is_judged(rows, config)) == [
-        [UNJUDGED] * (not judged),
-        oscillating,
-    ]
-    assert with_unjudged([own, diagnose(log({LOSS: 3.0}), {})], lambda _: False)[0] == []
-
-
-def test_every_built_in_algorithm_is_known_to_oscillate_or_not():
-    built_in = {name for name, kind in ALGORITHMS.items() if is_built_in(kind)}
-    assert built_in ^ {*CAN_OSCILLATE} == {"adapt_then_combine", "ad_psgd"}
+@pytest.mark.slow
+def test_stable_replicas_with_one_class_each_get_no_warning():
+    task = {"name": "digits", "partition": {"name": "by_label", "labels_per_replica": 1}}
+    run = dsgd.Run(task=task, model="linear", n=10, batch_size="full", lr=0.3, steps=100, snapshot_every=1)
+    result = dsgd.train(run, observers=[movement := LastDeviations()])
+    assert movement.cosine() > 0.99
+    assert result.history[-1]["train_loss_replicas_mean"] > 1.2 * result.history[-1][LOSS]
+    assert result.warnings == []
 
 
 @pytest.mark.slow
@@ -106,13 +86,22 @@ def test_non_iid_drift_of_a_custom_algorithm_gives_no_warning(tmp_path):
     task = {"name": "digits", "partition": {"name": "dirichlet", "alpha": 0.1}}
     algorithm = example("periodic.py", "PeriodicAverage")()
     result = dsgd.train(task=task, algorithm=algorithm, lr=0.5, steps=55, seed=2, out=tmp_path)
-    assert [one.name for one in diagnose(result.history, {})] == [OSCILLATES]
     assert result.warnings == dsgd.load(tmp_path).warnings == []
 
 
+@pytest.mark.slow
+def test_a_custom_algorithm_is_told_that_its_replicas_flew_apart(tmp_path):
+    algorithm = example("periodic.py", "PeriodicAverage")()
+    with pytest.warns(UserWarning, match=FLEW_APART):
+        result = dsgd.train(algorithm=algorithm, n=4, steps=3, lr=30, out=tmp_path)
+    assert result.warnings == dsgd.load(tmp_path).warnings
+    assert result.warnings[-1].startswith(FLEW_APART)
+    assert REMEDY not in result.warnings[-1]
+
+
 def test_the_remedy_fits_the_run():
-    assert REMEDY in diagnose(log(VALLEY), {"algorithm": "consensus"})[0].remedy
-    assert diagnose(log(VALLEY), {"algorithm": {"name": "choco"}})[0].remedy == "try a lower lr"
+    assert REMEDY in diagnose(log(APART), {"algorithm": "consensus"})[0].remedy
+    assert diagnose(log(APART), {"algorithm": {"name": "choco"}})[0].remedy == "try a lower lr"
     assert "aggregation" in diagnose(log({LOSS: 3.0}), {"attack": {"name": "sign_flip"}})[0].remedy
     exploded = log({LOSS: 3.0, "consensus_distance": 2.0})
     assert diagnose(exploded, {"algorithm": "consensus"})[0].remedy == f"try {REMEDY} and a lower lr"
@@ -154,9 +143,9 @@ def test_an_unstable_rule_warns_before_training(settings, unstable):
 def test_the_trimmed_mean_collapses_on_a_torus_and_the_remedy_helps():
     run = dsgd.Run(topology="torus", aggregation="trimmed_mean", steps=300, snapshot_every=1)
     with pytest.warns(UserWarning, match=REMEDY):
-        result = dsgd.train(run, observers=[reversals := Reversals(run)])
-    assert reversals.cosine() < -0.99
-    assert [one.partition(":")[0] for one in result.warnings] == [ROSE, OSCILLATES]
+        result = dsgd.train(run, observers=[movement := LastDeviations()])
+    assert movement.cosine() < -0.99
+    assert [one.partition(":")[0] for one in result.warnings] == [ROSE, FLEW_APART]
     mended = dsgd.train(replace(run, algorithm="adapt_then_combine", snapshot_every=0))
     assert mended.warnings == []
     assert mended.history[-1]["test_accuracy_mean_model"] > 0.9
@@ -185,10 +174,10 @@ def test_sweep_warns_once_and_the_warning_moves_no_csv_column(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_client_drift_of_fedavg_is_no_oscillation():
+def test_the_client_drift_of_fedavg_gives_no_warning():
     fedavg = "task=digits task.partition=dirichlet task.partition.alpha=0.1 topology=complete local_steps=8 steps=100"
     result = dsgd.train(dsgd.load_config(None, fedavg.split()))
-    assert [one.name for one in diagnose(result.history, {})] == [OSCILLATES]
+    assert result.history[-1]["train_loss_replicas_mean"] > 1.2 * result.history[-1][LOSS]
     assert result.warnings == []
 
 
@@ -209,15 +198,15 @@ def test_every_view_of_a_run_warns(dsgd_command, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
-def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_path):
-    sweep = "task=digits topology=torus task.partition=dirichlet task.partition.alpha=1 lr=0.3 steps=100 batch_size=8"
+def test_the_tables_of_a_sweep_mark_only_the_failed_runs(dsgd_command, tmp_path):
+    sweep = "task=digits topology=torus aggregation=trimmed_mean lr=0.5 steps=100 batch_size=8"
     out = dsgd_command("run", *sweep.split(), "algorithm=consensus,adapt_then_combine", "--out", "a")[1]
     found = dsgd.load_runs("a")
     table, costs = found.tabulate(flag=True), found.to_target("test_accuracy_mean_model", 0.5).tabulate(flag=True)
     assert "†" not in str(json.loads(dsgd_command("table", "a", "--rows", "algorithm", "--json")[1])["rows"])
-    marks = {out: OSCILLATES, dsgd_command("show", "a")[1]: OSCILLATES, dsgd_command("table", "a")[1]: "†"}
+    marks = {out: FLEW_APART, dsgd_command("show", "a")[1]: FLEW_APART, dsgd_command("table", "a")[1]: "†"}
     marks |= {table.latex(): r"\dagger", table.markdown(): "†", table.csv(): "yes", str(costs): "†"}
-    marks |= {file.read_text(): OSCILLATES for file in (tmp_path / "a").glob("*.csv")}
+    marks |= {file.read_text(): FLEW_APART for file in (tmp_path / "a").glob("*.csv")}
     for text, mark in marks.items():
         lines = [line.lstrip("| ") for line in text.splitlines()]
         assert {line[:5]: mark in line for line in lines if line[:5] in ("conse", "adapt")} == {
@@ -225,20 +214,11 @@ def test_the_tables_of_a_sweep_mark_only_the_oscillating_runs(dsgd_command, tmp_
             "adapt": False,
         }
     printed = [line for line in table.latex().splitlines() if not line.startswith("%")]
-    assert rf"$^\dagger$ In at least one run: {OSCILLATES}." in printed[-3]
-    assert r"$^\ddagger$ Not judged for oscillation." in printed[-2]
-    unjudged = {text: "‡" if mark == "†" else "not judged" for text, mark in marks.items()} | {table.latex(): "ddagger"}
-    for text, mark in unjudged.items():
-        lines = [line.lstrip("| ") for line in text.splitlines()]
-        assert [line[:5] for line in lines if line[:5] in ("conse", "adapt") and mark in line] == ["adapt"]
-    for words in ("runs a", "compare a"):
-        assert UNJUDGED.name in dsgd_command(*words.split())[1]
-    assert "‡" not in str(found.tabulate(rows={"algorithm": ["adapt_then_combine"]}, flag=True))
+    assert rf"$^\dagger$ In at least one run: {ROSE}, or {FLEW_APART}." in printed[-2]
     assert str(found.tabulate("test_accuracy_mean_model", "bytes_sent", flag=True).rows).count("†") == 1
     assert dsgd_command("report", "a")[0] == 0
     for text in (out, str(table), (tmp_path / "a/report.html").read_text(encoding="utf-8")):
-        assert f"{OSCILLATES} in 1 of 2 runs; try {REMEDY}" in text
-        assert f"{UNJUDGED.name} in 1 of 2 runs" in text
+        assert f"{FLEW_APART} in 1 of 2 runs; try {REMEDY}" in text
 
 
 def test_an_attacked_report_shows_the_averaged_model_and_the_mean_accuracy(tmp_path):

@@ -4,19 +4,18 @@ import re
 import warnings
 from contextlib import contextmanager
 
-from dsgd.diagnosis import OSCILLATES, ROSE, STALLED, UNJUDGED
+from dsgd.diagnosis import FLEW_APART, ROSE, STALLED
 
 BESIDE_FAILED = "a neighbouring learning rate failed"
 TAUGHT = {
-    "docs/guides/choosing.md": [OSCILLATES, BESIDE_FAILED],
+    "docs/guides/choosing.md": [BESIDE_FAILED],
     "docs/guides/debugging.md": ["is nan before the first step", "the run diverged"],
-    "docs/guides/your-algorithm.md": [OSCILLATES, UNJUDGED.name],
     "docs/networks/byzantine.md": [STALLED],
 }
 # A few steps on a small grid give findings that the programs as written do not.
 OF_SHORT_RUNS = [
     ROSE,
-    OSCILLATES,
+    FLEW_APART,
     BESIDE_FAILED,
     "is at an end of those tried",
     "runs miss at the best learning rate",
@@ -24,7 +23,7 @@ OF_SHORT_RUNS = [
     "the run ends inside a communication round",
 ]
 # Commands print warnings on stderr, and the symptoms of failed training in their results.
-PRINTED = re.compile(rf"^warning: .*|(?:{ROSE}|{STALLED}|{OSCILLATES}).*", re.MULTILINE)
+PRINTED = re.compile(rf"^warning: .*|(?:{ROSE}|{STALLED}|{FLEW_APART}).*", re.MULTILINE)
 
 
 def _allowed(page, size):

@@ -17,7 +17,7 @@ from dsgd.data.kept_preprocessing import KEPT
 from dsgd.training.provenance.fingerprint import key
 from dsgd.training.recipe.pretraining import Saved
 
-pytestmark = pytest.mark.filterwarnings("error:pretraining", "ignore:replicas oscillate", "ignore:loss rose")
+pytestmark = pytest.mark.filterwarnings("error:pretraining", "ignore:replicas flew apart", "ignore:loss rose")
 
 SMALL = {"model": "linear", "n": 2, "batch_size": 4, "steps": 2}
 COLUMNS = ("size", "city", "age", "label")

@@ -318,7 +318,8 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
 
     A run of a later request replaces a run only if their settings agree, apart from `EXTENT` and the digests of code
     and data. Equal keys are not enough, because a loop of calls repeats its keys with other settings. Keys can only
-    keep both runs, as those of a sweep over the length do.
+    keep both runs, as those of a sweep over the length do. The runs of a tuning also replace all seeds of an earlier
+    choice.
     """
     # The equivalence adds twins to the user's run as it adds metrics, so they belong to its evaluation.
     ignored = {*EXTENT, "twins"} if (folder / EQUIVALENCE).is_file() else {*EXTENT}
@@ -360,7 +361,48 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
                 later_by_settings[settings[entry.name]].append(entry)
                 later_by_label[entry.label].append(entry)
                 later_by_key[canonical(request.fixed | entry.key)].append(entry)
+    return _retuned(requests, ignored) | replaced
+
+
+def _retuned(requests: Sequence[Request], ignored: Collection[str]) -> dict[str, str]:
+    """Return the tuned runs whose arm a later tuning has given other values, by name, each with the reason."""
+    later_by_arm: dict[str, dict[str, tuple[Entry, dict[str, Any]]]] = defaultdict(dict)
+    seen = set[str]()
+    replaced = dict[str, str]()
+    for request in reversed(requests):
+        tuned = [(entry, request.tuned[entry.label]) for entry in request.entries if entry.label in request.tuned]
+        for entry, values in tuned:
+            if entry.name in seen:
+                continue
+            for new, new_values in later_by_arm[_tuned_arm(entry, values)].values():
+                if _differ_by_tuning(entry, values, new, new_values, ignored):
+                    replaced[entry.name] = f"replaced by {new.name}, of a later tuning"
+
+        seen.update(entry.name for entry in request.entries)
+        for entry, values in tuned:
+            later_by_arm[_tuned_arm(entry, values)].setdefault(str(request.order), (entry, values))
     return replaced
+
+
+def _tuned_arm(entry: Entry, tuned: Collection[str]) -> str:
+    """Return a text that all seeds of a tuned arm share."""
+    return canonical({name: value for name, value in entry.key.items() if name != "seed" and name not in tuned})
+
+
+def _differ_by_tuning(
+    old: Entry, old_values: Mapping[str, Any], new: Entry, new_values: Mapping[str, Any], ignored: Collection[str]
+) -> bool:
+    """Return True if two runs differ in tuned values, and otherwise at most in seeds and `ignored` settings."""
+    before, after = (flat(_settings(entry.config, ignored)) for entry in (old, new))
+    differing = {path for path in _differing([before, after]) if not path.endswith("seed")}
+    tuned = set[str]()
+    for name in {*old_values, *new_values}:
+        paths = [*_named(before | after, [name])]
+        if not paths:  # the argument of a user's function may have any name
+            values = old_values.get(name), new_values.get(name)
+            paths = [path for path in differing if (before.get(path), after.get(path)) == values][:1]
+        tuned.update(paths)
+    return bool(differing) and differing <= tuned
 
 
 def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ()) -> list[str]:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
-from dsgd.errors import KnobError, bad_value
+from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.quantities import number_in
 from dsgd.reports.part_names import heading, is_opaque
 from dsgd.reports.settings import as_typed
@@ -38,6 +38,16 @@ SCALED_RATE = "scaled_lr"  # no setting: `lr` times the factor of `lr_scaling`
 RATES = ("lr", RATE, SCALED_RATE)  # the names of learning rates in keys
 SCALED_DIGITS = 4  # square roots would fill a table's column
 SEED = "seed"
+
+
+def is_seed(setting: str) -> bool:
+    """Return True for any seed, also that of a random graph."""
+    return setting.endswith(SEED)
+
+
+def seed_names(names: Collection[str]) -> list[str]:
+    """Return those of these settings that tell independent repetitions apart: the run's seed, or else other seeds."""
+    return [SEED] if SEED in names else [*filter(is_seed, names)]
 
 
 def rate_in(config: Mapping[str, Any]) -> float | None:
@@ -122,6 +132,14 @@ class Arms:
             found.setdefault(self.values(run, names), []).append(run)
         return found
 
+    def by_seed(self, runs: Iterable[int], over: Sequence[str]) -> dict[Values, list[int]]:
+        """Group the runs of one mean, which differ in the settings `over`, by their seed."""
+        names = seed_names([name for name in over if name in self.orders])
+        seeds: dict[Values, list[int]] = {}
+        for run in runs:
+            seeds.setdefault(self.values(run, names), []).append(run)
+        return seeds
+
     def ordered(self, names: Sequence[str]) -> list[Values]:
         """Return the combinations of these settings' values that some run has, in order."""
         orders = [self.orders[name] for name in names]
@@ -146,6 +164,17 @@ class Arms:
             if name not in over and not self.decide([*names, *further, *averaged], name):
                 further.append(name)
         return further
+
+
+def check_one_setting(keys: Collection[Key], remedy: str) -> None:
+    """Raise InputError if the runs of a mean differ in more than the seed. `remedy` may have a field for a setting."""
+    seeds = seed_names({name for key in keys for name, _ in key.settings})
+    arms = [dict(arm.shown) for arm in {key.without(seeds): None for key in keys}]
+    if len(arms) > 1:
+        names = [*dict.fromkeys(name for arm in arms for name in arm)]
+        names = [name for name in names if any(arm.get(name) != arms[0].get(name) for arm in arms)] or names
+        got = f"got runs that differ in {' and '.join(names)}"
+        raise InputError(f"{got}; expected runs that differ only in the seed: {remedy.format(names[0])}")
 
 
 def resolved(keys: Collection[Key], names: Names) -> Names:

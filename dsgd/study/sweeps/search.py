@@ -8,7 +8,7 @@ An arm has a line for each combination of these values, and takes the best choic
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import product
@@ -88,8 +88,8 @@ class Search:
             counts[arm] = sum(len(choices[line].means) for line in own if line in choices)
         return counts
 
-    def edge_warnings(self, choices: Mapping[Key, Choice]) -> Iterator[str]:
-        """Yield a warning for each best value of a further setting that lies at an end of its grid."""
+    def edge_warnings(self, choices: Mapping[Key, Choice], closed: Collection[str] = ()) -> Iterator[str]:
+        """Yield a warning for each best value of a further setting at an end of its grid, unless that is `closed`."""
         lines = self.by_arm(choices)
         for arm, best in with_names(self.best_lines(choices)).items():
             if choices[best].best is None:
@@ -99,7 +99,7 @@ class Search:
                 tried = [self.fixed_in(line)[name] for line in lines[arm]]
                 others = [choices[line] for line in lines[arm] if self.fixed_in(line)[name] != value]
                 is_at_open_end = value != 0 and value in (min(tried), max(tried))  # as for a grid that dsgd widens
-                if is_at_open_end and not _is_tied(choices[best], others):
+                if is_at_open_end and name not in closed and not _is_tied(choices[best], others):
                     yield f"{name}: the value {value:g} is at an end of those tried{named}; try values beyond it"
 
 

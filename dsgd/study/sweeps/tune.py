@@ -13,6 +13,7 @@ from dsgd.errors import KnobError, bad_value
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.run_count import check_run_count, length_of
+from dsgd.study.analysis.arms import is_seed
 from dsgd.study.analysis.keys import RUN
 from dsgd.study.analysis.names import Named, taking_names
 from dsgd.study.analysis.results import Key, grid
@@ -21,17 +22,14 @@ from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.search import Search, has_setting
 from dsgd.study.sweeps.settings_grid import MethodsGrid, SettingsGrid, runs_by_name, split_arguments
 from dsgd.study.sweeps.trainer import Execution
-from dsgd.study.sweeps.tuned import Tried
 from dsgd.study.sweeps.tuned import Tuned as Tuned
+from dsgd.study.sweeps.tuned import tuned_runs
 from dsgd.study.sweeps.tuning import RATES
 from dsgd.study.sweeps.tuning_job import (
     SAME_RUN,
     TuningJob,
     checked_values,
-    is_seed,
-    pooled_settings,
     searched_settings,
-    trials_note,
 )
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import completes_settings
@@ -42,13 +40,6 @@ if TYPE_CHECKING:
     from dsgd.backends import Backend
 
 
-class _Each(tuple[str, ...]):
-    """The default of `by`: no names for a function, and otherwise all swept settings except seeds."""
-
-
-EACH: Any = _Each()
-
-
 @completes_settings
 @corrects_calls("dsgd.tune({grid}, {own})", Run)
 def tune(
@@ -56,7 +47,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[str] = EACH,
+    by: Sequence[str] | None = None,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -98,7 +89,7 @@ def tune(
             uses the dataset's validation set, or else holds out a tenth. 0 holds out nothing, and needs a score that
             does not use the test set, such as `minimize="train_loss"`.
         by: The names of the swept settings that define an arm. Scores are averaged over the other settings. The default
-            is all swept settings except seeds, or none if `make` is a function. Named runs are always tuned separately.
+            is all swept settings except seeds. Named runs are always tuned separately.
         tune_on: Values to use only while tuning, for swept settings outside `by`, such as `{"seed": [100, 101]}`.
         maximize: The score: a column of the runs' metrics, a short name such as "test_accuracy", or a function of a
             run's history. By default dsgd maximizes the averaged model's accuracy, or minimizes its loss if the task
@@ -154,17 +145,15 @@ def tune(
         searched = searched_settings(settings.values, () if search == "lr" else names, "lr=[0.1, 0.2, 0.4]")
         tried = {name: checked_values(name, settings.values[name]) for name in searched.names}
         values = without(settings.values, *tried)
-        if by is EACH:
-            by = [name for name in values if not is_seed(name)]
-        elif RUN in values and isinstance(by, list | tuple) and RUN not in by:
+        if RUN in values and isinstance(by, list | tuple) and RUN not in by:
             by = [RUN, *by]
+    if by is None:
+        by = [name for name in values if not is_seed(name)]
     arms = _arms(by, values, tune_on=tune_on or {}, confirm_on=confirm_on or {})
     others = {name: some for name, some in values.items() if name not in by} | dict(tune_on or {})
     check_run_count({name: length_of(some) for name, some in (others | dict(confirm_on or {})).items()})
     if confirm_on and all(any(value in others[name] for value in some) for name, some in confirm_on.items()):
         raise bad_value("confirm_on", confirm_on, "values that the tuning does not use, such as new seeds")
-    if by is EACH:
-        _warn_of_pooling(others)
 
     grids = _grids(build, searched, tried, arms, others)
     rule = validation, maximize, minimize, widen
@@ -178,22 +167,8 @@ def tune(
     for sentence in job.warnings(choices, criterion, found, "widen", "confirm_on={'seed': [...]}"):
         warnings.warn(sentence, stacklevel=3)
 
-    best_lines = searched.best_lines(choices)
-    each: dict[Key, dict[str, Any]] = grid(dict, **values)
-    runs = {}
-    for key, one in each.items():
-        one |= dict.fromkeys(searched.names)
-        if line := best_lines.get(Key(**{name: one[name] for name in by})):
-            one |= searched.best_values(line, choices[line])
-        # Tables show the tuned values. Keys that differed in them would not pair the arms' runs by seed.
-        following = {name: one[name] for name in searched.names}
-        runs[key.shown_as(Key(**one)).followed_by(following)] = build(**one)
-    by_arm = {arm: choices[line] for arm, line in best_lines.items()}
-    tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, searched.names[0])
+    tuned = tuned_runs(job, values, by, choices, criterion)
     tuned._out = str(out or tuned._out)
-    trials = searched.trials(grids, choices)
-    note = trials_note(trials, pooled_settings(others), choices.values())
-    tuned._tried = Tried(searched, choices, [*trials], note)
     return tuned
 
 
@@ -257,18 +232,6 @@ def _grids(
     trials = sum(prod(map(len, tried_by_arm.values())) for tried_by_arm in own.values())
     check_run_count({" and ".join(tried): trials} | {name: len(values) for name, values in others.items()})
     return {line: values for arm in arms for line, values in search.lines(arm, own[arm]).items()}
-
-
-def _pooled(others: Mapping[str, Sequence[Any]]) -> list[str]:
-    """Return the settings other than seeds over whose values a score is the mean."""
-    return [name for name, values in others.items() if len(values) > 1 and not is_seed(name)]
-
-
-def _warn_of_pooling(others: Mapping[str, Sequence[Any]]) -> None:
-    """Warn if a function's runs get one value although they differ in more than seeds, and nobody has asked for it."""
-    if pooled := _pooled(others):
-        got = f"got none, so all values of {' and '.join(pooled)} get one setting, the best on average"
-        warnings.warn(f"by: {got}; give by={pooled} to tune each separately, or by=[] to pool them", stacklevel=4)
 
 
 def _arms(by: Sequence[str], values: Mapping[str, Any], **replacements: Mapping[str, Any]) -> list[Key]:

@@ -14,9 +14,18 @@ from dsgd.reports.display import element
 from dsgd.reports.paper_table import plain_table
 from dsgd.study.analysis.keys import Key, labels_of
 from dsgd.study.analysis.names import with_names
+from dsgd.study.analysis.results import grid
+from dsgd.study.sweeps.criteria import Criterion
 from dsgd.study.sweeps.search import Search
 from dsgd.study.sweeps.tuning import RATES, Choice
-from dsgd.study.sweeps.tuning_job import format_scores, format_values, score_texts
+from dsgd.study.sweeps.tuning_job import (
+    TuningJob,
+    format_scores,
+    format_values,
+    pooled_settings,
+    score_texts,
+    trials_note,
+)
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -90,12 +99,19 @@ class Tuned(Mapping[Key, Run]):
             InputError: The settings match no arm, or several.
         """
         tried = self._tried
-        found = [key for key in with_names(dict.fromkeys(tried.arms)) if key.fits(arm)]
-        if len(found) != 1:
-            arms = "; ".join(map(str, tried.arms))
-            raise InputError(f"got {Key(**arm) if arm else 'no settings'}; expected one of: {arms}")
-        line = tried.search.best_lines(tried.choices).get(found[0])
+        line = tried.search.best_lines(tried.choices).get(self._arm(arm))
         return {} if line is None else tried.search.best_values(line, tried.choices[line])
+
+    def _arm(self, settings: Mapping[str, Any]) -> Key:
+        found = [key for key in with_names(dict.fromkeys(self._tried.arms)) if key.fits(settings)]
+        if len(found) != 1:
+            arms = "; ".join(map(str, self._tried.arms))
+            raise InputError(f"got {Key(**settings) if settings else 'no settings'}; expected one of: {arms}")
+        return found[0]
+
+    def _trials(self, **arm: Any) -> int:
+        choices = self._tried.choices
+        return self._tried.search.trials(choices, choices)[self._arm(arm)]
 
     def rate(self, **arm: Any) -> float:
         """Return one arm's best learning rate, or else its best value of the first setting that `search` named.
@@ -165,3 +181,30 @@ class Tuned(Mapping[Key, Run]):
         if len(lines) == 1:
             return [f"{opening}  {scores[best]}"]
         return [opening, *(f"  {format_values(search.fixed_in(line))}  {scores[line]}" for line in lines)]
+
+
+def tuned_runs(
+    job: TuningJob,
+    values: Mapping[str, Sequence[Any]],
+    by: Sequence[str],
+    choices: Mapping[Key, Choice],
+    criterion: Criterion,
+) -> Tuned:
+    """Return a run for each combination of the `values`, with the choice of its arm. The settings `by` name an arm."""
+    search = job.search
+    best_lines = search.best_lines(choices)
+    each: dict[Key, dict[str, Any]] = grid(dict, **values)
+    runs = {}
+    for key, one in each.items():
+        one |= dict.fromkeys(search.names)
+        if line := best_lines.get(Key(**{name: one[name] for name in by})):
+            one |= search.best_values(line, choices[line])
+        # Tables show the tuned values. Keys that differed in them would not pair the arms' runs by seed.
+        following = {name: one[name] for name in search.names}
+        runs[key.shown_as(Key(**one)).followed_by(following)] = job.make(**one)
+    by_arm = {arm: choices[line] for arm, line in best_lines.items()}
+    tuned = Tuned(runs, by_arm, criterion.name, criterion.sign, job.setting)
+    trials = search.trials(job.grids, choices)
+    note = trials_note(trials, pooled_settings(job.others), choices.values())
+    tuned._tried = Tried(search, choices, [*trials], note)
+    return tuned

@@ -20,6 +20,7 @@ from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
 from dsgd.quantities import DISTANCE, splits_of
 from dsgd.recording.stored.migrations import keeps_accuracy
+from dsgd.study.analysis.arms import is_seed
 from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import labels_of
 from dsgd.study.analysis.names import with_names
@@ -151,7 +152,7 @@ class TuningJob:
         train = partial(self._train, trainer=replace(trainer, kept=kept))
         histories: dict[Key, History] = {}
         wanted = {line: values for line, values in self.grids.items() if values}
-        lines = [*wanted]
+        choices: dict[Key, Choice] = {}
         by_loss = False
         for room in range(self.widen, -1, -1):
             runs = self._round(wanted)
@@ -162,7 +163,7 @@ class TuningJob:
             histories |= trained
             found = Results(histories)
             criterion = criterion_of(found, self.maximize, self.minimize, by_loss)
-            choices = {line: self._choice(line, found, criterion, room) for line in lines}
+            choices |= {line: self._choice(line, found, criterion, room) for line in wanted}
             if not (wanted := {line: [one.wanted] for line, one in choices.items() if one.wanted is not None}):
                 break
         if self.confirm_on:
@@ -226,17 +227,13 @@ class TuningJob:
         `widen` and `confirm_on` are these options as the user types them.
         """
         yield from self.search.edge_warnings(choices)
+        yield from self.end_warnings(choices, widen)
         lines = self.search.by_arm(choices)
         for arm, line in self.search.best_lines(choices).items():
             choice, name = choices[line], self.search.setting_of(line)
             if (best := choice.best) is None:
                 continue
-            noun = "learning rate" if name in RATES else "value"
             named = f" for {arm}" if arm.settings else ""
-            if best in (min(choice.means), max(choice.means)):
-                grows = name in RATES or self._next_value(line, choice) is not None
-                remedy = f"raise {widen}, or begin with other {noun}s" if grows else "the grid cannot grow beyond it"
-                yield f"{name}: the {noun} {best:g} is at an end of those tried{named}; {remedy}"
             for other in lines[arm]:
                 top, reason = _passed_over(choices[other], confirm_on)
                 if choices[other].means[top] > choice.means[best]:
@@ -245,8 +242,19 @@ class TuningJob:
             # The score of a run that has missed the target is no measured cost.
             runs = found.select(**dict(line.settings), **{name: best})
             if missed := criterion.missed(runs):
-                got = f"a target that {missed} of {len(runs)} runs miss at the best {noun}{named}"
+                got = f"a target that {missed} of {len(runs)} runs miss at the best {_noun(name)}{named}"
                 yield f"minimize: got {got}; they count by how close they come, so train longer"
+
+    def end_warnings(self, choices: Mapping[Key, Choice], widen: str) -> Iterator[str]:
+        """Yield a warning for each choice at an end of the grid that the option `widen` extends."""
+        for arm, line in self.search.best_lines(choices).items():
+            choice, name = choices[line], self.search.setting_of(line)
+            if choice.best in (min(choice.means), max(choice.means)):
+                named = f" for {arm}" if arm.settings else ""
+                remedy = "the grid cannot grow beyond it"
+                if name in RATES or self._next_value(line, choice) is not None:
+                    remedy = f"raise {widen}, or begin with other {_noun(name)}s"
+                yield f"{name}: the {_noun(name)} {choice.best:g} is at an end of those tried{named}; {remedy}"
 
     def _fixed_text(self, line: Key) -> str:
         fixed = self.search.fixed_in(line)
@@ -302,7 +310,7 @@ class TuningJob:
         if self.validation == 0:
             changes["metrics"] = tuple(metric for metric in run.metrics if not isinstance(metric, TEST_METRICS))
         if score := self.maximize or self.minimize:
-            return _with_exact_score(replace(run, **changes), score)
+            return with_exact_score(replace(run, **changes), score)
         # Tuning reads the first row and the last one of the mean model.
         kind = TokenLoss if text_file_of(run.task) else Accuracy
         metric = kind(every=run.steps, replicas=False, exact=(LOSS,))
@@ -329,7 +337,7 @@ class TuningJob:
         return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
 
 
-def _with_exact_score(run: Run, score: Compared) -> Run:
+def with_exact_score(run: Run, score: Compared) -> Run:
     """Return the run with an evaluation that estimates no column of the score. A function may read any column."""
     if run.evaluation != LIGHT or not has_samples(run):
         return run
@@ -337,6 +345,10 @@ def _with_exact_score(run: Run, score: Compared) -> Run:
         return replace(run, evaluation="full")
     words = re.findall(r"\w+", score.replace("validation_", "test_"))  # the validation set is these runs' test set
     return replace(run, metrics=with_exact(run.metrics, tuple(filter(splits_of, words))))
+
+
+def _noun(setting: str) -> str:
+    return "learning rate" if setting in RATES else "value"
 
 
 def _passed_over(choice: Choice, confirm_on: str) -> tuple[float, str]:
@@ -387,11 +399,6 @@ def searched_settings(swept: Mapping[str, Sequence[Any]], search: Sequence[str],
     if len(names) > 1:
         raise KnobError("search", f"got none; {wanted}")
     return Search(names)
-
-
-def is_seed(setting: str) -> bool:
-    """Return True if scores are means over a setting: any seed, also that of a random graph."""
-    return setting.endswith("seed")
 
 
 def checked_values(setting: str, given: Iterable[Any]) -> list[float]:

@@ -26,6 +26,7 @@ SAMPLE_SIZES = tuple(size.format(split) for split in SPLITS for size in (SAMPLE,
 BESIDE_METRICS = ("step", "diverged", *SAMPLE_SIZES)  # the columns of a row that measure no model
 BEST = "best."  # before a column's name: its value at the best step
 FULL_EPSILON = "full_length_epsilon"
+TRAINING_SECONDS = "training_seconds"  # the measured time, from a run's summary
 MESSAGE_AGE = "message_age"
 SPECTRAL_GAP = "spectral_gap"  # no column: figures find it from each run's topology
 DISTANCE, SUBOPTIMALITY = "distance_to_optimum_replicas_mean", "suboptimality_mean_model"

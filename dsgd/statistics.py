@@ -319,6 +319,22 @@ def outside_p(values: Sequence[float], low: float | None, high: float | None) ->
     return min(1.0, len(tails) * min(1 - p for p in tails))
 
 
+def two_sided_p(values: Sequence[float]) -> float:
+    """Return p of Student's t-test for a mean of 0. On paired differences, which must vary, it is the paired t-test."""
+    from scipy.special import stdtr  # scipy.stats would double the time of `dsgd table`
+
+    numbers = finite(values)
+    numbers = numbers / np.abs(numbers).max()  # the squares of huge or tiny errors would overflow or vanish
+    t = numbers.mean() / numbers.std(ddof=1) * math.sqrt(len(numbers))
+    return float(2 * stdtr(len(numbers) - 1, -abs(t)))
+
+
+def mean_within_seed(values: Sequence[float | None]) -> float | None:
+    """Return the mean of one seed's runs; None if one has no value, since the others are no fair sample of them."""
+    known = [value for value in values if value is not None]
+    return fmean(known) if known and len(known) == len(values) else None
+
+
 def holm(pvalues: Sequence[float]) -> list[float]:
     """Return Holm-adjusted p-values in the given order.
 

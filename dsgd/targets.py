@@ -29,6 +29,7 @@ from dsgd.quantities import (
     BEST,
     HIGHER,
     LOWER,
+    TRAINING_SECONDS,
     Quantity,
     has_estimates,
     number_in,
@@ -280,7 +281,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError("got 'tokens' for runs without a text that dsgd can load and count; expected step")
     if column == SECONDS:
         ways = "--network wan, in Python results.on('wan'), or Run(network='wan') before the training"
-        raise InputError(f"got seconds for runs without a network; expected a network to simulate them on: {ways}")
+        wanted = f"{TRAINING_SECONDS} for the measured time, or a network to simulate them on: {ways}"
+        raise InputError(f"got seconds for runs without a network; expected {wanted}")
     is_left_out = str(column).endswith("_replicas_worst") or str(column).startswith(BEST)
     if is_left_out and any(has_estimates(rows, str(column)) for rows in runs):
         remedy = "runs with evaluation=full, or with this column in the parameter exact of accuracy"

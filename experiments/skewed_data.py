@@ -182,7 +182,7 @@ def _table(settings: Settings, found: Results) -> Table:
 
 
 def _megabytes(settings: Settings, found: Results, method: str) -> float:
-    sent = found.final("bytes_sent", part="verdict", method=method).mean or 0.0
+    sent = found.final_or(None, "bytes_sent", part="verdict", method=method).mean or 0.0
     return sent / settings.steps / 1e6
 
 
@@ -190,7 +190,7 @@ def _figure(found: Results) -> Figure:
     series = []
     for method in METHODS:
         interval = mean_interval(_final(found, method).percent.available)
-        sent = found.final("bytes_sent", part="verdict", method=method).mean or 0.0
+        sent = found.final_or(None, "bytes_sent", part="verdict", method=method).mean or 0.0
         series.append(Series(method, [sent / 1e9], [interval.estimate], [interval.lo], [interval.hi]))
     return curves("Accuracy against what is sent", series, "gigabytes sent", "test accuracy, %", joined=False)
 

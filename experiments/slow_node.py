@@ -208,7 +208,9 @@ def report(settings: Settings, found: Results) -> Report:
 
 
 def _claims(judged: Results) -> Iterator[Claim]:
-    late, early = (judged.final(SECONDS, shares=EQUAL, method=one, slow=True) for one in (SYNCHRONOUS, ASYNCHRONOUS))
+    late, early = (
+        judged.final_or(None, SECONDS, shares=EQUAL, method=one, slow=True) for one in (SYNCHRONOUS, ASYNCHRONOUS)
+    )
     criterion = "log2 of the ratio of the seconds for all gradients >= 2"
     yield at_least(FASTER, late.over(early).map(log2), 2, criterion, "instrument")
     for shares in (EQUAL, SKEWED):
@@ -235,7 +237,7 @@ def _details(settings: Settings, found: Results) -> Table:
     for shares, method in ARMS:
         choice = _choice(settings, found, shares, method)
         for slow in _slow_or_not(method):
-            seconds = judged.final(SECONDS, shares=shares, method=method, slow=slow).mean
+            seconds = judged.final_or(None, SECONDS, shares=shares, method=method, slow=slow).mean
             cells = f"{choice.rate:g}", seconds and round(seconds, 1), _at_the_end(judged, shares, method, slow).cell()
             rows.append((shares, method, "yes" if slow else "no", *cells, choice.remark))
     columns = ("shares", "method", "slow node", "rate", "seconds", "accuracy, %", "tuning")

@@ -25,6 +25,10 @@ def local_path(out: Path | None) -> Path | None:
 
 
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object on stdout and nothing else.")]
+Against = Annotated[
+    str | None,
+    typer.Option("--against", metavar="ROW", help="Add paired differences from this row, such as ring or n=8."),
+]
 Out = Annotated[
     Path | None,
     typer.Option(

@@ -60,6 +60,22 @@ def printed(numbers: Sequence[tuple[float, float]]) -> list[str]:
     return [_fixed(*number, decimals) if number in ordinary else _scientific(*number) for number in numbers]
 
 
+def printed_intervals(numbers: Sequence[tuple[float, float]]) -> list[str]:
+    """Format differences with their half-widths for one column, as a signed mean and its limits.
+
+    >>> printed_intervals([(-3.91, 2.1), (0.13, 0.6), (0.0, 0.0), (3.21e-8, 4.4e-9)])
+    ['-3.91 [-6.01, -1.81]', '+0.13 [-0.47, 0.73]', '0', '+3.21e-08 [2.77e-08, 3.65e-08]']
+    """
+    ordinary = [number for number in numbers if SMALLEST <= _size(number) < LARGEST]
+    fixed = f".{_decimals(ordinary)}f"
+    texts = []
+    for mean, half in numbers:
+        form = fixed if (mean, half) in ordinary else ".2e"
+        limits = f" [{mean - half:{form}}, {mean + half:{form}}]" if half else ""
+        texts.append(f"{mean:+{form}}{limits}" if mean or half else "0")
+    return texts
+
+
 def _decimals(numbers: Sequence[tuple[float, float]]) -> int:
     sizes, halves = [size for size in map(_size, numbers) if size], [half for _, half in numbers if half]
     if not halves:

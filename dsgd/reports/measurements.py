@@ -161,16 +161,15 @@ def over_seeds(runs: Sequence[Sequence[Row]], column: Column, label: str, x: str
 def at_common_steps(runs: Sequence[Sequence[Row]], column: str, x: str) -> Points:
     """Return every run's value at the measurements that all runs have, placed at the mean of their `x`.
 
-    A run without any measurement adds None to each point.
+    A run without any measurement has None at each point.
     """
     measured = [[row for row in rows if column in row and number_in(row.get(x)) is not None] for rows in runs]
     points: Points = []
-    lacking = [None for rows in measured if not rows]
     for rows in _aligned([rows for rows in measured if rows]):
         places = [row[x] for row in rows]
         at = fmean(places) if len({*places}) > 1 else float(places[0])  # equal places stay equal to the bit
-        values = [number_in(row[column]) for row in rows]
-        points.append((at, [*values, *lacking]))
+        values = (number_in(row[column]) for row in rows)
+        points.append((at, [next(values) if own else None for own in measured]))
     return points
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import accumulate, chain, groupby, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 ENDINGS = (".tex", ".md", ".csv")
 NEXT = ("print(table)", 'table.save("table.tex")')
+GAP = "  "  # between the columns of a text
 FAR_NOTE = "(seed k: x): far from the other seeds; counts in the mean."
 SPECIAL = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "±": r"$\pm$", "−": "$-$"}
 SPECIAL |= {sign: f"\\{sign}" for sign in "&%$#_{}"}
@@ -46,7 +47,7 @@ class Entry:
         half: The number after ±, likewise.
         remark: The runs behind the number if they are not the usual ones, such as "2 of 3".
         best: It is printed in bold.
-        ends: The interval of a median, in the column's unit.
+        ends: The interval of a median or a difference, in the column's unit.
         flagged: One of its runs failed to train. It is printed with a dagger.
         far: A seed that is far from the others, with its value, such as "seed 1: 34.8".
     """
@@ -204,12 +205,14 @@ class PaperTable:
         return self._shortened()._text(calls=NEXT)
 
     def __str__(self) -> str:
-        levels = (self._spans(level) for level in range(len(self.heads[0])))
-        heads = [[cell for text, count in spans for cell in (text, *[""] * (count - 1))] for spans in levels]
-        body = [[entry.marked(entry.text, "%s *") for entry in row] for row in self.entries]
-        lines = [[*map(one_line, line)] for line in (*heads, *body)]
-        widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-        aligned = ["  ".join(map(str.ljust, line, widths)).rstrip() for line in lines]
+        body = [[one_line(entry.marked(entry.text, "%s *")) for entry in row] for row in self.entries]
+        widths = [max((len(row[column]) for row in body), default=0) for column in range(len(self.heads))]
+        levels = [self._head_spans(level) for level in range(len(self.heads[0]))]
+        # A head that spans several columns widens the last one, if it needs more room than they have together.
+        for text, span in chain.from_iterable(reversed(levels)):
+            widths[span[-1]] += max(0, len(text) - _width_of(span, widths))
+        heads = [GAP.join(text.ljust(_width_of(span, widths)) for text, span in spans) for spans in levels]
+        aligned = [line.rstrip() for line in (*heads, *(GAP.join(map(str.ljust, row, widths)) for row in body))]
         return "\n".join([*aligned, "", *map(one_line, self._notes("*"))])
 
     @property
@@ -233,6 +236,12 @@ class PaperTable:
             return [(head[level], 1) for head in self.heads]
         return [(above[-1], len([*same])) for above, same in groupby(head[: level + 1] for head in self.heads)]
 
+    def _head_spans(self, level: int) -> list[tuple[str, range]]:
+        """Return the texts of a line of the head, each with the indices of the columns below it."""
+        texts, counts = zip(*self._spans(level), strict=True)
+        ends = pairwise(accumulate(counts, initial=0))
+        return [(one_line(text), range(*span)) for text, span in zip(texts, ends, strict=True)]
+
     def _latex_head(self, level: int) -> list[str]:
         if level == len(self.heads[0]) - 1:
             return [" & ".join(_label_in_latex(text) for text, _ in self._spans(level)) + r" \\"]
@@ -249,6 +258,10 @@ def plain_table(heads: Sequence[str], rows: Sequence[Sequence[Cell]], notes: Seq
     """Return a table of texts and numbers, with one line of heads."""
     entries = [[Entry(number(cell)) for cell in row] for row in rows]
     return PaperTable([(head,) for head in heads or [""]], entries, notes)
+
+
+def _width_of(columns: range, widths: Sequence[int]) -> int:
+    return sum(widths[column] for column in columns) + len(GAP) * (len(columns) - 1)
 
 
 def _in_html(entry: Entry) -> str:
@@ -271,8 +284,8 @@ def _label_in_latex(text: str) -> str:
 def _in_latex(entry: Entry) -> str:
     text = _label_in_latex(entry.text)
     if entry.mean is not None:
-        text = re.sub(r"^(\(?)-", r"\1$-$", text)
-        text = re.sub(r"e\+?(-?)0*(\d+)$", r"$\\times 10^{\1\2}$", text)
+        text = re.sub(r"(^|[(\[ ])-", r"\1$-$", text)
+        text = re.sub(r"e\+?(-?)0*(\d+)\b", r"$\\times 10^{\1\2}$", text)
     return entry.marked(text, r"\textbf{%s}", r"$^\dagger$")
 
 

@@ -17,7 +17,7 @@ Columns = Annotated[
 ]
 Percent = Annotated[bool, typer.Option("--percent", help="Show accuracies and other fractions in per cent.")]
 Over = Annotated[
-    list[str] | None, typer.Option("--over", metavar="SETTING", help="Average over this setting, beside the seed.")
+    list[str] | None, typer.Option("--over", metavar="SETTING", help="Average over this setting within each seed.")
 ]
 Networks = Annotated[
     list[str] | None,

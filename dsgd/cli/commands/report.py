@@ -7,6 +7,7 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.options import (
+    Against,
     Json,
     Plugin,
     local_path,
@@ -33,6 +34,7 @@ def report(
         str | None,
         typer.Option("--network", metavar="NETWORK", help="Simulate wall-clock time on this network, such as wan."),
     ] = None,
+    against: Against = None,
     plugin: Plugin = None,
     as_json: Json = False,
 ) -> None:
@@ -43,5 +45,5 @@ def report(
     """
     from dsgd.cli.results.report import Outputs, reported
 
-    written = reported(folder, Outputs(out, csv, svg, pdf), watch, network)
+    written = reported(folder, Outputs(out, csv, svg, pdf), watch, network, against)
     output.show(written, output.pairs(written), as_json)

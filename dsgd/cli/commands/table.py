@@ -7,7 +7,7 @@ import typer
 
 from dsgd.cli import output
 from dsgd.cli.commands.plot import Columns, Labels, Math, Networks, Over, Percent, Replaced, Runs
-from dsgd.cli.options import Json, local_path
+from dsgd.cli.options import Against, Json, local_path
 
 
 def table(
@@ -44,6 +44,7 @@ def table(
         typer.Option("--show", metavar="SETTING", help="Print this setting, such as lr, beside the numbers; or none."),
     ] = None,
     over: Over = None,
+    against: Against = None,
     label: Labels = None,
     math: Math = False,
     target: Annotated[
@@ -66,5 +67,6 @@ def table(
 
     layout = {"rows": rows, "columns": columns, "percent": percent, "spread": spread, "bold": bold}
     layout |= {"maximize": maximize, "minimize": minimize, "show": show, "over": over, "target": target}
+    layout["against"] = against
     found, text = tabulated(runs, y or [], out, label or [], layout, network or [], replaced, as_json, math)
     output.show(found, text, as_json)

@@ -70,7 +70,7 @@ def metrics_of(results: Results) -> list[str]:
     return shown + [name for name in (BYTES, SECONDS) if name in measured]
 
 
-def table_of_means(finished: Results, last: bool = False) -> PaperTable | None:
+def table_of_means(finished: Results, last: bool = False, against: str | None = None) -> PaperTable | None:
     """Return the final values, with the curves of one panel in adjacent rows; None if no run has any.
 
     They are those of the kept models if all runs have one, unless `last` asks for the last evaluations.
@@ -84,16 +84,17 @@ def table_of_means(finished: Results, last: bool = False) -> PaperTable | None:
         metrics = finished._reported(metrics)
     elif FULL_EPSILON in finished._reported(metrics):
         metrics.append(FULL_EPSILON)
-    return finished.tabulate(*metrics, rows=rows, percent=True, bold=swept[0][-1] if ranked else False)
+    bold = swept[0][-1] if ranked else False
+    return finished.tabulate(*metrics, rows=rows, percent=True, bold=bold, against=against)
 
 
-def overview(reading: Reading, finished: Results, started: Results) -> Overview:
+def overview(reading: Reading, finished: Results, started: Results, against: str | None = None) -> Overview:
     """Return the contents of the page. The table has the `finished` runs; the figures have all `started` ones."""
     metrics = metrics_of(started)
     page = _single_runs(reading, started, metrics, finished._reported(metrics))
     if started:
         page.setup = _setup([reading.records[started._recorded[key][0]] for key in started], arms_of(started))
-    _add_means(page, finished, metrics)
+    _add_means(page, finished, metrics, against)
     if len(reading.folders) == 1:
         page.tuning = tuning_table(reading.folders[0][0])
     page.geometry = _geometry(reading, finished)
@@ -138,9 +139,9 @@ def _named(runs: Sequence[int], arms: Arms) -> str:
     return f"{len(runs)} of {len(arms.keys)}"
 
 
-def _add_means(page: Overview, finished: Results, metrics: Sequence[str]) -> None:
+def _add_means(page: Overview, finished: Results, metrics: Sequence[str], against: str | None) -> None:
     """Add the table of final values to the page, with its bold cells, its exports and its warnings."""
-    means = table_of_means(finished)
+    means = table_of_means(finished, against=against)
     if means is None:
         return
     caption = " ".join(means._notes("Bold")).replace("95 % interval", "95 % confidence interval")
@@ -151,7 +152,7 @@ def _add_means(page: Overview, finished: Results, metrics: Sequence[str]) -> Non
         page.best.update((i, j) for j, cell in enumerate(row) if cell.best)
     page.exported = [_exported("Final values", means)]
     page.warnings = [*page.warnings, *means.far_seeds]
-    if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True)):
+    if finished._reported(metrics) != metrics and (last := table_of_means(finished, last=True, against=against)):
         page.exported = [_exported("Final values", last), _exported("Selected models", means)]
 
 

@@ -5,18 +5,21 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
+from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.quantities import UNITS, has_estimates
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
 from dsgd.reports.paper_table import Entry
 from dsgd.study.analysis.outcomes import Outcome, goal_in_print, in_print, outcome
-from dsgd.targets import COSTS, Median, Target, median_of, target_of
+from dsgd.targets import COSTS, Cost, Median, Target, median_of, target_of
 
 if TYPE_CHECKING:
     from dsgd.study.analysis.histories import History
 
 Targets = float | str | Sequence[float | str]
+Seeds = Sequence[Sequence["History"]]  # the runs of each seed
 
 SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
 NAMES = {"step": "steps", **UNITS, "bytes_sent": "bytes"}
@@ -53,10 +56,18 @@ def with_targets(
     return found
 
 
-def medians[Cell](cells: Mapping[Cell, Sequence[History]], one: Outcome) -> dict[Cell, Median | None]:
-    """Return the median cost in each cell; None where a run has not measured it."""
+def medians[Cell](cells: Mapping[Cell, Seeds], one: Outcome) -> dict[Cell, Median | None]:
+    """Return the median cost over the seeds of each cell; None where a run has not measured it."""
+    return {at: median_of([_mean_cost(runs, one) for runs in seeds]) for at, seeds in cells.items()}
+
+
+def _mean_cost(runs: Sequence[History], one: Outcome) -> Cost | None:
+    """Return the mean cost of one seed's runs. It is a lower limit if one of them has missed the target."""
     assert one.target, "only a target has a cost"
-    return {at: median_of([one.target.arrival(rows).cost(one.column) for rows in runs]) for at, runs in cells.items()}
+    costs = [cost for rows in runs if (cost := one.target.arrival(rows).cost(one.column))]
+    if len(costs) < len(runs):
+        return None
+    return Cost(fmean(cost.value for cost in costs), all(cost.exact for cost in costs))
 
 
 def reached_entries[Cell](cells: Mapping[Cell, Sequence[History]], target: Target) -> dict[Cell, Entry]:
@@ -114,9 +125,10 @@ def is_estimated(cells: Mapping[Any, Sequence[History]], outcomes: Sequence[Outc
     return any(has_estimates(rows, column) for column in columns for runs in cells.values() for rows in runs)
 
 
-def notes_on[Cell](cells: Mapping[Cell, Sequence[History]], costs: Sequence[Outcome], intervals: bool) -> list[str]:
+def notes_on[Cell](seeds: Mapping[Cell, Seeds], costs: Sequence[Outcome], intervals: bool) -> list[str]:
     """Say what the costs of targets are, how fine they are measured, and what their marks mean."""
-    found = [median for one in costs for median in medians(cells, one).values() if median]
+    cells = {at: [*chain(*runs)] for at, runs in seeds.items()}
+    found = [median for one in costs for median in medians(seeds, one).values() if median]
     arrivals = [one.target.arrival(rows) for one in costs if one.target for runs in cells.values() for rows in runs]
     gap = max((one.row["step"] - one.before["step"] for one in arrivals if one.reached and one.before), default=0)
     late = f"; the one before is up to {gap} step{'s' * (gap > 1)} earlier" * bool(gap)

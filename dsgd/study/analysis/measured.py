@@ -13,11 +13,12 @@ from dsgd.quantities import Quantity, number_in
 from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.reports.plots import Series
 from dsgd.statistics import Interval, mean_over_seeds, shown
-from dsgd.study.analysis.arms import SEED, value_text
+from dsgd.study.analysis.arms import check_one_setting, seed_names, value_text
 from dsgd.study.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
 
+SELECT = "select one value of {0}, or average within each seed by .reduce({0!r})"
 NEXT = ("measured.mean", "measured.values")
 SMALL = 0.01  # below it, three decimals would show one digit at most
 
@@ -26,7 +27,8 @@ SMALL = 0.01  # below it, three decimals would show one digit at most
 class Measured:
     """One value per run, as `Results.final` returns it, for means and paired comparisons.
 
-    Printing it shows the mean of all values with Student's 95 % confidence interval, clipped to the metric's range.
+    Printing it shows the mean over seeds with Student's 95 % confidence interval, clipped to the metric's range. Runs
+    that differ in other settings get a line each.
 
     Attributes:
         values: Each run's value, by the `Key` of the settings that still differ, usually the seed. An unavailable value
@@ -46,7 +48,8 @@ class Measured:
 
     @property
     def sample(self) -> Sample:
-        """Return the values for intervals and claims."""
+        """Return the values for intervals and claims. Raise InputError if the runs differ in more than the seed."""
+        check_one_setting(self.values, SELECT)
         return one_a_seed(list(self.values.values()))
 
     def by_seed(self, of_seed: Callable[[Sequence[float]], float] = fmean) -> Sample:
@@ -60,12 +63,18 @@ class Measured:
 
     @property
     def mean(self) -> float | None:
-        """Return the mean of the available values; None if there are none."""
+        """Return the mean over seeds of the available values; None if there are none.
+
+        Raises:
+            InputError: The runs differ in more than the seed. Select some, or average within each seed by `reduce`.
+        """
+        check_one_setting(self.values, SELECT)
         return mean(self.values.values())
 
     @property
     def median(self) -> float | None:
-        """Return the median of the available values; None if there are none."""
+        """Return the median over seeds, under the rules of `mean`."""
+        check_one_setting(self.values, SELECT)
         return median(self.available) if self.available else None
 
     def reduce(self, setting: str, of: Callable[[Sequence[float]], float] = fmean) -> Measured:
@@ -166,9 +175,16 @@ class Measured:
 
     def cell(self) -> str:
         """Format the mean for a study's report: as `str` does, but with the bootstrap's interval from 20 runs on."""
+        check_one_setting(self.values, SELECT)
         return shown(self._interval("study"), 3)
 
     def __str__(self) -> str:
+        if len(self._by_setting()) > 1:
+            return str(self._overview()).rstrip()
+        count = len(self.available)
+        return self._mean_text() + (f" ({count} of {len(self.values)})" if 0 < count < len(self.values) else "")
+
+    def _mean_text(self) -> str:
         """Format the mean with Student's 95 % interval: with three decimals, or three digits if all are small."""
         found = self._interval("ci")
         numbers = [number for number in (found.estimate, found.lo, found.hi) if number is not None]
@@ -178,16 +194,22 @@ class Measured:
         return f"{found.estimate:.3g}{limits}"
 
     def __repr__(self) -> str:
-        return self._overview()._text(calls=NEXT)
+        return self._overview()._shortened()._text(calls=NEXT)
 
     def _repr_html_(self) -> str:
-        return self._overview()._html(calls=NEXT)
+        return self._overview()._shortened()._html(calls=NEXT)
+
+    def _by_setting(self) -> dict[Key, dict[Key, float | None]]:
+        """Group the values of the runs that differ only in the seed."""
+        seeds = seed_names({name for key in self.values for name, _ in key.settings})
+        groups: dict[Key, dict[Key, float | None]] = {}
+        for key, value in self.values.items():
+            groups.setdefault(key.without(seeds), {})[key] = value
+        return groups
 
     def _overview(self) -> PaperTable:
         """Return the mean over seeds for each combination of the other settings."""
-        groups: dict[Key, dict[Key, float | None]] = {}
-        for key, value in self.values.items():
-            groups.setdefault(key.without([SEED]), {})[key] = value
+        groups = self._by_setting()
         names = dict.fromkeys(name for key in groups for name, _ in key.shown)
         rows = []
         for key, values in groups.items():
@@ -195,8 +217,8 @@ class Measured:
             count = len(seeds.available)
             runs = str(count) if count == len(values) else f"{count} of {len(values)}"
             settings = [value_text(dict(key.shown).get(name)) for name in names]
-            rows.append([*settings, runs, str(seeds) if count else None])
-        return plain_table([*names, "runs", "mean [95 % confidence interval]"], rows)._shortened()
+            rows.append([*settings, runs, seeds._mean_text() if count else None])
+        return plain_table([*names, "runs", "mean [95 % confidence interval]"], rows)
 
     def _interval(self, method: str) -> Interval:
         found = mean_over_seeds(self.values.values(), method).interval

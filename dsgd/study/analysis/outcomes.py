@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
@@ -65,11 +66,12 @@ class Outcome:
         seeds = [arms.settings[run].get("seed") for run in runs]
         return far_seed(self.column, seeds, [self.of(arms.histories[run]) for run in runs])
 
-    def why_none(self, runs: Sequence[History]) -> str:
-        """Say in a word or two why none of these runs has a number."""
-        if runs and all(map(diverged, runs)):
+    def why_none(self, seeds: Collection[Sequence[History]]) -> str:
+        """Say in a word or two why no seed has a number, given the runs of each."""
+        if all(any(map(diverged, runs)) for runs in seeds):
             return "diverged"
         if target := self.target:
+            runs = chain.from_iterable(seeds)
             measured = [rows for rows in runs if any(self.column in row and target.column in row for row in rows)]
             return "not reached" if measured else "–"
         return "–"

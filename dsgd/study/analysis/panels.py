@@ -6,7 +6,7 @@ import math
 import warnings
 from dataclasses import dataclass, replace
 from functools import cache, partial
-from itertools import chain, product
+from itertools import accumulate, chain, pairwise, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import InputError, bad_value
@@ -18,6 +18,7 @@ from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
 from dsgd.reports.seconds import at_common_seconds, end_far_apart, seconds_label
 from dsgd.reports.settings import as_typed
+from dsgd.statistics import mean_within_seed
 from dsgd.study.analysis.arms import (
     SEED,
     Arms,
@@ -32,6 +33,7 @@ from dsgd.study.analysis.arms import (
 )
 from dsgd.study.analysis.keys import selectors, setting_name
 from dsgd.study.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
+from dsgd.study.analysis.per_node import NODE
 from dsgd.targets import SECONDS, how_to_measure, is_only_final
 
 if TYPE_CHECKING:
@@ -259,15 +261,15 @@ def panel(
 
     if over_setting:
         along = None
-        points, ticks, wide = _over_setting(arms, curves, y, x)
+        points, ticks, wide = _over_setting(arms, curves, y, x, look)
     else:
         along = outcomes(x)
-        points, ticks, wide = _over_column(arms, curves, y, along), (), ""
+        points, ticks, wide = _over_column(arms, curves, y, along, look), (), ""
 
     series, counts = [], {}
     for name, runs in curves.items():
         histories = [arms.histories[run] for run in runs]
-        counts[name] = _count(histories, points[name], y, along)
+        counts[name] = _count(_one_run_a_seed(arms, runs, y, look, setting), points[name], y, along)
         label = name if scheme else f"{name} {counts[name]}".strip()
         curve = _series(label, points[name], y, along, look.band)
         if along:
@@ -419,6 +421,15 @@ def _distinct(names: Sequence[str], values: Sequence[Any]) -> dict[str, Any]:
     return dict(zip(numbered, values, strict=True))
 
 
+def _one_run_a_seed(arms: Arms, runs: Sequence[int], y: Outcome, look: Look, setting: str) -> list[History]:
+    """Return a run for each value in a curve's means. It is one that lacks its number, if the seed has such a run."""
+    histories = []
+    for at_point in arms.groups([setting]).values():
+        for seed in _repetitions(arms, sorted({*at_point} & {*runs}), look):
+            histories.append(min((arms.histories[run] for run in seed), key=lambda rows: y.of(rows) is not None))
+    return histories
+
+
 def _count(runs: Sequence[History], points: Points, y: Outcome, x: Outcome | None) -> str:
     """Say how many of a curve's runs count; empty if all do. Against a setting, `x` is None."""
     if all(map(diverged, runs)):
@@ -429,7 +440,22 @@ def _count(runs: Sequence[History], points: Points, y: Outcome, x: Outcome | Non
     return "" if used == len(runs) else f"({used} of {len(runs)})"
 
 
-def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Outcome) -> dict[str, Points]:
+def _repetitions(arms: Arms, runs: Sequence[int], look: Look) -> list[list[int]]:
+    """Group the runs of a mean into those that its band counts as one: the runs of a seed."""
+    over = listed(look.over)
+    describes_nodes = NODE in over and look.band in ("range", "std")
+    if not over or describes_nodes:
+        return [[run] for run in runs]
+    return [*arms.by_seed(runs, [SEED, *over]).values()]
+
+
+def _within_seeds(points: Points, sizes: Sequence[int]) -> Points:
+    """Average the values of each seed. They stand together at each point, and `sizes` counts them."""
+    spans = [*pairwise(accumulate(sizes, initial=0))]
+    return [(at, [mean_within_seed(values[start:end]) for start, end in spans]) for at, values in points]
+
+
+def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Outcome, look: Look) -> dict[str, Points]:
     """Return each curve's points: the measurements that all its runs have, at the mean of their x."""
     if x.target or y.target:
         raise InputError(f"got a target against {x.asked!r}; expected it on the y-axis, against a setting such as n")
@@ -439,21 +465,25 @@ def _over_column(arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: Out
         warnings.warn(f"x: got {x.column!r}, which {lacking} of {runs} runs lack; step shows all", stacklevel=2)
     found = {}
     for name, numbers in curves.items():
-        ended = [rows for run in numbers if (rows := arms.histories[run]) and not diverged(rows)]
+        seeds = [[arms.histories[run] for run in runs] for runs in _repetitions(arms, numbers, look)]
+        seeds = [runs for runs in seeds if all(rows and not diverged(rows) for rows in runs)]
+        ended, sizes = [*chain(*seeds)], [*map(len, seeds)]
         if x.column == SECONDS:
-            found[name] = at_common_seconds(ended, y.column)
+            found[name] = _within_seeds(at_common_seconds(ended, y.column), sizes)
             continue
-        measured = [
-            [row for row in rows if y.column in row and number_in(row.get(x.column)) is not None] for rows in ended
-        ]
-        found[name] = at_common_steps(measured, y.column, x.column)
+        measured = [_measured(rows, y, x) for rows in ended]
+        found[name] = _within_seeds(at_common_steps(measured, y.column, x.column), sizes)
         if len({rows[-1]["step"] for rows in measured if rows}) > 1 and len(found[name]) < max(map(len, measured)):
             warnings.warn("the runs of a curve differ in length; their mean has only the common steps", stacklevel=2)
     return found
 
 
+def _measured(rows: History, y: Outcome, x: Outcome) -> History:
+    return [row for row in rows if y.column in row and number_in(row.get(x.column)) is not None]
+
+
 def _over_setting(
-    arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: str
+    arms: Arms, curves: Mapping[str, list[int]], y: Outcome, x: str, look: Look
 ) -> tuple[dict[str, Points], Sequence[str | float], str]:
     """Return each curve's last values over a setting, the ticks, and "x" if a logarithmic axis suits them."""
     values = [value for (value,) in arms.ordered([x]) if value is not None]
@@ -462,8 +492,10 @@ def _over_setting(
         numbers = [float(i) for i in range(len(values))]
     points: dict[str, Points] = {}
     for name, runs in curves.items():
-        there = [[arms.histories[run] for run in runs if arms.values(run, [x]) == (value,)] for value in values]
-        points[name] = [(at, [*map(y.of, some)]) for at, some in zip(numbers, there, strict=True)]
+        points[name] = []
+        for at, value in zip(numbers, values, strict=True):
+            seeds = _repetitions(arms, [run for run in runs if arms.values(run, [x]) == (value,)], look)
+            points[name].append((at, [mean_within_seed([y.of(arms.histories[run]) for run in some]) for some in seeds]))
     if x == SPECTRAL_GAP:  # each curve has its own gaps, whose many digits make no ticks
         # The last bits only tell graphs with one gap apart. The axis must not zoom in on them.
         points = {name: [(round(gap, 14), found) for gap, found in own if found] for name, own in points.items()}

@@ -5,18 +5,19 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from itertools import chain, product
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms
-from dsgd.errors import bad_value
+from dsgd.errors import KnobError, bad_value
 from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, UNITS, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.math_labels import relabelled
 from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
-from dsgd.statistics import mean_over_seeds
+from dsgd.statistics import mean_over_seeds, mean_within_seed
 from dsgd.storage.later_settings import DEFAULT_LR, LENGTHS
 from dsgd.study.analysis.arms import (
     RATES,
@@ -29,11 +30,13 @@ from dsgd.study.analysis.arms import (
     listed,
     named_value,
     resolve_options,
+    seed_names,
     unset,
     value_text,
 )
 from dsgd.study.analysis.costs import (
     ESTIMATED,
+    Seeds,
     Targets,
     cost_entries,
     is_estimated,
@@ -43,8 +46,10 @@ from dsgd.study.analysis.costs import (
     reached_entries,
     with_targets,
 )
+from dsgd.study.analysis.differences import BySeed, difference_entries, p_entries, paired_differences
 from dsgd.study.analysis.keys import tuned_values
 from dsgd.study.analysis.outcomes import Outcome, diverged, main_column, outcome
+from dsgd.study.analysis.references import references_of
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -57,7 +62,8 @@ Place = tuple[Values, Values]  # of a cell: the values of its row, and those of 
 
 SPREADS = {"ci": "half the 95 % interval", "std": "standard deviation"}
 SAID = {"ci": " with their 95 % intervals (Student's)", "std": " ± one standard deviation", None: ""}
-Block = tuple[str, "Mapping[Place, Entry]"]  # a quantity's head, and its cells
+Block = tuple[tuple[str, ...], "Mapping[Place, Entry]"]  # the lines of a quantity's head, and its cells
+MEAN, DIFFERENCE, P = "mean", "difference", "p"  # the heads below a metric that is compared
 NOTHING, NO_NUMBER = Entry("–"), "–: no run has this number."
 
 
@@ -77,11 +83,15 @@ class Layout:
     labels: Mapping[str, str] = field(default_factory=dict)
     target: Targets = ()
     flag: bool = True
+    against: Any = None
 
     def __post_init__(self) -> None:
         check_spread("spread", self.spread, [*SPREADS])
         if self.has_targets and self.spread == "std":
             raise bad_value("spread", self.spread, "ci or none with a target, since some runs may never reach it")
+        if self.has_targets and self.against is not None:
+            wanted = "none with against, which compares means; use a column such as 'steps until test_accuracy >= 0.8'"
+            raise bad_value("target", self.target, wanted)
 
     @property
     def has_targets(self) -> bool:
@@ -123,6 +133,15 @@ class _Grid:
     def runs(self, place: Place) -> list[History]:
         return [self.arms.histories[run] for run in self.cells[place]]
 
+    def seeds(self, place: Place) -> dict[Values, list[History]]:
+        """Return a cell's runs by their seed. A seed has several if settings are averaged over."""
+        groups = self.arms.by_seed(self.cells[place], self.over)
+        return {seed: [self.arms.histories[run] for run in runs] for seed, runs in groups.items()}
+
+    def by_seed(self, place: Place, quantity: Outcome) -> BySeed:
+        """Return a cell's value for each seed."""
+        return {seed: mean_within_seed([*map(quantity.of, runs)]) for seed, runs in self.seeds(place).items()}
+
     def name_of(self, place: Place) -> str:
         """Return the settings in which a cell differs from others."""
         settings = zip([*self.rows, *self.columns], [*place[0], *place[1]], strict=True)
@@ -132,6 +151,16 @@ class _Grid:
     @property
     def histories(self) -> dict[Place, list[History]]:
         return {place: self.runs(place) for place in self.cells}
+
+    @property
+    def seeds_by_cell(self) -> dict[Place, Seeds]:
+        return {place: [*self.seeds(place).values()] for place in self.cells}
+
+    @property
+    def averaged(self) -> list[str]:
+        """Return the settings in which the runs of one seed differ."""
+        over = [name for name in self.over if name in self.arms.orders]
+        return [name for name in over if name not in seed_names(over)]
 
     @property
     def left(self) -> list[str]:
@@ -149,10 +178,10 @@ class _Grid:
                     lacked.append((column, name))
         return lacked
 
-    @property
+    @cached_property
     def usual(self) -> int:
-        """Return the number of runs that most cells have."""
-        counts = Counter(map(len, self.cells.values()))
+        """Return the number of seeds that most cells have."""
+        counts = Counter(len(self.seeds(place)) for place in self.cells)
         return max(counts, key=lambda count: (counts[count], count))
 
 
@@ -193,6 +222,9 @@ def table(
 
     skipped, has_gaps = _empty_cells(grid, unsupported)
     blocks = [(head, {**entries, **skipped}) for head, entries in blocks]
+    difference_notes = []
+    if layout.against is not None:
+        blocks, difference_notes = _with_differences(grid, blocks, means, layout)
     heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(means))
 
     notes = []
@@ -200,8 +232,11 @@ def table(
         notes += _notes(grid, layout, means, _entries_of(mean_blocks), has_gaps)
     elif has_gaps:
         notes.append(NO_NUMBER)
+    notes += difference_notes
     if costs:
-        notes += notes_on(grid.histories, costs, bool(layout.spread))
+        notes += notes_on(grid.seeds_by_cell, costs, bool(layout.spread))
+    if grid.averaged:
+        notes.append(f"Each seed counts once, with its mean over {' and '.join(grid.averaged)}.")
     notes += _network_notes(grid.arms, outcomes, networks)
     notes += length_notes
     notes += _stopping_notes(grid.arms, means, selections)
@@ -213,7 +248,7 @@ def table(
         notes,
         spread=SPREADS[layout.spread] if layout.spread else "",
         compared=compared.removeprefix("mean ") if costs else compared,
-        texts=_texts(grid, outcomes),
+        texts=_texts(grid, outcomes, layout),
         costs=_costs(grid, costs),
         constant=_constant_columns(grid, layout),
         far_seeds=far_seeds,
@@ -246,8 +281,43 @@ def _mean_blocks(
                 far.setdefault((place, seed.seed), seed.sentence(grid.name_of(place), head, unit.size))
                 if layout.flag:
                     entries[place] = replace(entries[place], far=f"seed {seed.seed}: {seed.text(unit.size)}")
-        blocks.append((head, _with_best(entries, among, better)))
+        blocks.append(((head,), _with_best(entries, among, better)))
     return blocks, [*far.values()]
+
+
+def _with_differences(
+    grid: _Grid, blocks: Sequence[Block], means: Sequence[Outcome], layout: Layout
+) -> tuple[list[Block], list[str]]:
+    """Put the paired differences and their p-values beside the block of each mean, and return a note on them."""
+    name, references = references_of(grid.arms, grid.cells, grid.rows, grid.columns, layout.against)
+    _check_common_seeds(grid, references)
+    own = {place: Entry("") for place, reference in references.items() if place == reference}
+
+    extended: list[Block] = []
+    for quantity, (head, entries) in zip(means, blocks, strict=True):
+        if quantity.column == "bytes_sent" and not quantity.target and len(means) > 1:  # it rarely depends on the seed
+            extended.append((head, entries))
+            continue
+        values = {place: grid.by_seed(place, quantity) for place in grid.cells}
+        pairs = {place: (values[place], values[other]) for place, other in references.items() if place not in own}
+        differences = paired_differences(pairs)
+        unit = unit_of(quantity, values.values())
+        extended.append(((*head, layout.label(MEAN)), entries))
+        extended.append(((*head, layout.label(DIFFERENCE)), difference_entries(differences, unit, grid.usual) | own))
+        if tests := p_entries(differences):
+            extended.append(((*head, layout.label(P)), tests | own))
+    notes = [f"Differences from {layout.label(name)} are paired by seed, with their uncorrected 95 % intervals."]
+    if any(head[1:] == (layout.label(P),) for head, _ in extended):
+        notes.append("p: the paired t-test, with Holm's correction within each metric.")
+    return extended, notes
+
+
+def _check_common_seeds(grid: _Grid, references: Mapping[Place, Place]) -> None:
+    for place, reference in references.items():
+        common = len(grid.seeds(place).keys() & grid.seeds(reference))
+        if reference != place and common < 2:
+            got = f"{'one' if common else 'no'} common seed of {grid.name_of(place)} and {grid.name_of(reference)}"
+            raise KnobError("against", f"got {got}; expected at least two, to pair the runs: sweep the same seeds")
 
 
 def _with_daggers(
@@ -304,17 +374,20 @@ def _arranged(
     """Return the heads and the rows of a table: the settings, and then the numbers."""
     arms, left = grid.arms, grid.left
     blocks: list[Block] = [
-        (layout.label(name), {place: _setting(arms, runs[0], name, layout) for place, runs in grid.cells.items()})
+        ((layout.label(name),), {place: _setting(arms, runs[0], name, layout) for place, runs in grid.cells.items()})
         for name in grid.shown
         if name not in left
     ]
     blocks += numbers
     if counts_runs:
-        blocks[:0] = [(layout.label("runs"), {place: _counted(grid.runs(place)) for place in grid.cells})]
+        blocks[:0] = [((layout.label("runs"),), {place: _counted(grid.runs(place)) for place in grid.cells})]
     columns, by_row = arms.ordered(grid.columns), arms.groups(grid.rows)
-    unused = {(column, layout.label(name)) for column, name in grid.lacked_settings}
+    unused = {(column, (layout.label(name),)) for column, name in grid.lacked_settings}
     printed_blocks = [(column, block) for column, block in product(columns, blocks) if (column, block[0]) not in unused]
-    heads = [_head(grid, column, name, len(blocks), layout) for column, (name, _) in printed_blocks]
+    depth = max(len(head) for head, _ in blocks)
+    heads = []
+    for column, (head, _) in printed_blocks:
+        heads.append(_head(grid, column, (*[""] * (depth - len(head)), *head), len(blocks), layout))
     heads[:0] = [(*[""] * (len(heads[0]) - 1), layout.label(name)) for name in left]
     body = [
         [
@@ -331,15 +404,16 @@ def _cost_blocks(
 ) -> list[Block]:
     """Return for each target how many runs have reached it, and then its costs."""
     blocks: list[Block] = []
-    goals, cells = {one.target: layout.label(one.goal) for one in costs if one.target}, grid.histories
+    goals = {one.target: layout.label(one.goal) for one in costs if one.target}
     for target, goal in goals.items():
-        blocks.append((goal, reached_entries(cells, target)))
+        blocks.append(((goal,), reached_entries(grid.histories, target)))
         for one in (one for one in costs if one.target == target):
-            unit, entries = cost_entries(medians(cells, one), one.quantity.unit == "bytes", bool(layout.spread), among)
+            found = medians(grid.seeds_by_cell, one)
+            unit, entries = cost_entries(found, one.quantity.unit == "bytes", bool(layout.spread), among)
             name = layout.label(one.name)
             if len(goals) > 1:
                 name += " to " + goal
-            blocks.append((unit.after(name), entries))
+            blocks.append(((unit.after(name),), entries))
     return blocks
 
 
@@ -348,7 +422,7 @@ def _costs(grid: _Grid, costs: Sequence[Outcome]) -> list[dict[str, Any]]:
     found: dict[tuple[Place, Any], dict[str, Any]] = {}
     for one in costs:
         assert one.target, "only a target has a cost"
-        for place, median in medians(grid.histories, one).items():
+        for place, median in medians(grid.seeds_by_cell, one).items():
             arrivals = [one.target.arrival(rows) for rows in grid.runs(place)]
             about = {
                 "settings": dict(zip([*grid.rows, *grid.columns], [*place[0], *place[1]], strict=True)),
@@ -361,12 +435,13 @@ def _costs(grid: _Grid, costs: Sequence[Outcome]) -> list[dict[str, Any]]:
     return [*found.values()]
 
 
-def _texts(grid: _Grid, outcomes: Sequence[Outcome]) -> list[str]:
+def _texts(grid: _Grid, outcomes: Sequence[Outcome], layout: Layout) -> list[str]:
     """Return the texts that labels can replace: the names of quantities and settings, and the settings' values."""
     names = [*grid.rows, *grid.columns, *grid.shown]
     values = [named_value(name, value) for name in names for (value,) in grid.arms.ordered([name])]
     quantities = [text for one in outcomes for text in (one.name, one.name.removesuffix(AT_BEST), one.goal)]
-    return [*dict.fromkeys(filter(None, (*quantities, "runs", *names, *values)))]
+    compared = () if layout.against is None else (MEAN, DIFFERENCE, P)
+    return [*dict.fromkeys(filter(None, (*quantities, "runs", *compared, *names, *values)))]
 
 
 def _grid(results: Mapping[Key, History], layout: Layout) -> _Grid:
@@ -413,26 +488,36 @@ def _counted(runs: Sequence[History]) -> Entry:
     return Entry(str(ended), ended) if ended == len(runs) else Entry(f"{ended} of {len(runs)}")
 
 
-def _head(grid: _Grid, column: Values, name: str, blocks: int, layout: Layout) -> tuple[str, ...]:
+def _head(grid: _Grid, column: Values, head: tuple[str, ...], blocks: int, layout: Layout) -> tuple[str, ...]:
     """Return the lines of a column's head. A single quantity spans all columns; several stand below each value."""
     values = [layout.label(named_value(*pair) or unset(pair[0])) for pair in zip(grid.columns, column, strict=True)]
-    return (name, *values) if blocks == 1 else (*values, name)
+    return (*head, *values) if blocks == 1 else (*values, *head)
 
 
 def _numbers(grid: _Grid, one: Outcome, layout: Layout) -> tuple[Unit, dict[Place, Entry]]:
     """Return the unit of a quantity and its cells, which all have the same digits."""
-    found = {place: mean_over_seeds(map(one.of, grid.runs(place)), layout.spread) for place in grid.cells}
+    values = {place: grid.by_seed(place, one) for place in grid.cells}
+    found = {place: mean_over_seeds(seeds.values(), layout.spread) for place, seeds in values.items()}
     means = {place: mean.interval for place, mean in found.items() if mean.interval.n}
-    in_bytes = bytes_unit(mean.estimate for mean in means.values()) if one.quantity.unit == "bytes" else PLAIN
-    unit = PERCENT if one.percent else in_bytes
+    unit = unit_of(one, values.values())
     numbers = {at: ((m.estimate or 0.0) / unit.size, (m.half_width or 0.0) / unit.size) for at, m in means.items()}
-    entries = {place: Entry(one.why_none(grid.runs(place))) for place in grid.cells}
+    entries = {place: Entry(one.why_none(grid.seeds(place).values())) for place in grid.cells}
+    noun = "seed" if grid.averaged else "run"
     for (place, (mean, half)), text in zip(numbers.items(), printed([*numbers.values()]), strict=True):
-        runs = len(grid.cells[place])
-        unusual = f"{runs} run{'s' * (runs > 1)}" if runs != grid.usual and not layout.is_list else ""
-        remark = f"{means[place].n} of {runs}" if found[place].missing else unusual
+        seeds = len(values[place])
+        unusual = f"{seeds} {noun}{'s' * (seeds > 1)}" if seeds != grid.usual and not layout.is_list else ""
+        remark = f"{means[place].n} of {seeds}" if found[place].missing else unusual
         entries[place] = Entry(text, mean, None if means[place].half_width is None else half, remark)
     return unit, entries
+
+
+def unit_of(one: Outcome, cells: Iterable[BySeed]) -> Unit:
+    """Return the unit in which a quantity's means and differences are printed."""
+    if one.percent:
+        return PERCENT
+    if one.quantity.unit == "bytes":
+        return bytes_unit(mean_over_seeds(seeds.values(), None).interval.estimate for seeds in cells)
+    return PLAIN
 
 
 def _directions(outcomes: Sequence[Outcome], layout: Layout, beside_costs: bool) -> list[int]:
@@ -499,21 +584,20 @@ def _with_best(entries: Mapping[Place, Entry], groups: Sequence[Sequence[Place]]
 
 def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Sequence[Entry], gaps: bool) -> list[str]:
     """Say what the numbers are, and explain the marks that the table has."""
-    over = [name for name in grid.over if name in grid.arms.names]
-    runs = f"{grid.usual} seeds" if over == [SEED] else f"{grid.usual} runs"
-    if any(len(some) != grid.usual for some in grid.cells.values()):
+    counts = {len(grid.seeds(place)) for place in grid.cells}
+    runs = f"{grid.usual} seeds"
+    if counts != {grid.usual}:
         runs += " unless a cell gives another number"
     if layout.is_list:
         notes = [f"Means over runs{SAID[layout.spread]}. Diverged runs do not count."]
-    elif all(len(some) == 1 for some in grid.cells.values()):
-        notes = ["Each number is that of one run."]
+    elif counts == {1}:
+        notes = [f"Each number is that of one {'seed' if grid.averaged else 'run'}."]
     else:
         said = (
             "; ± is half the width of the 95 % interval (Student's)" if layout.spread == "ci" else SAID[layout.spread]
         )
         notes = [f"Means over {runs if grid.usual > 1 else 'runs'}{said}."]
     marks = {
-        f"The runs of a mean differ in {' and '.join(over)}.": over not in ([], [SEED]),
         "A number without ± is the same in all its runs.": any(entry.half == 0 for entry in numbers),
         "A target counts from the first measurement that reaches it.": any(one.target for one in outcomes),
         ESTIMATED: is_estimated(grid.histories, outcomes),

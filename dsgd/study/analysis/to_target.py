@@ -9,7 +9,7 @@ from dsgd.diagnosis import Symptom
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 from dsgd.reports.paper_table import PaperTable, plain_table
-from dsgd.study.analysis.arms import no_run_with, selection
+from dsgd.study.analysis.arms import check_one_setting, no_run_with, selection
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.outcomes import column_of
 from dsgd.study.analysis.tabulation import Layout, table
@@ -57,12 +57,14 @@ class Arrivals(Mapping[Key, Arrival]):
         """Return the median of "steps", "bytes" or "seconds" over the runs with these settings, with its interval.
 
         Raises:
-            InputError: There is no such run, or one has not measured the cost.
+            InputError: There is no such run, the runs differ in more than the seed, or one has not measured the cost.
         """
         wanted = selection(self._runs, settings)
-        runs = [rows for key, rows in self._runs.items() if key.fits(wanted)]
-        if not runs:
+        keys = [key for key in self._runs if key.fits(wanted)]
+        if not keys:
             raise InputError(no_run_with(self._runs, settings))
+        check_one_setting(keys, "select one value of {0}, or use tabulate(over={0!r})")
+        runs = [self._runs[key] for key in keys]
         check_measured(runs, column := column_of(runs, cost))
         if found := median_of([self.target.arrival(rows).cost(column) for rows in runs]):
             return found

@@ -16,6 +16,7 @@ The other jobs take the same run:
 
     dsgd.sweep(run, topology=["ring", "complete"], seed=range(3), out="runs/graphs")
     dsgd.tune(run, lr=[0.1, 0.3, 1], out="runs/lr")
+    dsgd.benchmark(run, out="runs/verdict")
     dsgd.train(run, backend="ray")
     dsgd.equivalence(run, out="runs/sam")
 
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.names import named as named
     from dsgd.study.analysis.one_run import load as load
     from dsgd.study.analysis.results import grid as grid
+    from dsgd.study.benchmark.call import benchmark as benchmark
     from dsgd.study.equivalence.measure import equivalence as equivalence
     from dsgd.study.geometry import plot_landscapes as plot_landscapes
     from dsgd.study.geometry import plot_spectra as plot_spectra

@@ -56,13 +56,13 @@ from dsgd.study.analysis.one_run import load as load
 from dsgd.study.analysis.results import Key
 from dsgd.study.analysis.results import Results
 from dsgd.study.analysis.results import grid as grid
+from dsgd.study.benchmark.call import benchmark as benchmark
 from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.plan import LR_FACTORS
 from dsgd.study.equivalence.plan import Rate
 from dsgd.study.geometry import plot_landscapes as plot_landscapes
 from dsgd.study.geometry import plot_spectra as plot_spectra
 from dsgd.study.sweeps.criteria import Compared
-from dsgd.study.sweeps.tune import EACH
 from dsgd.study.sweeps.tuned import Tuned as Tuned
 from dsgd.training.engine.loop import Result as Result
 from dsgd.training.recipe.learning_rates import LearningRate
@@ -389,7 +389,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "tokens", "topology", "twins", "whole_rounds"]] = EACH,
+    by: Sequence[Literal["aggregation", "algorithm", "all_reduce", "attack", "augment", "batch_size", "borrow_preconditioner", "clip_norm", "compile", "deterministic", "dtype", "early_stopping", "epochs", "evaluation", "fair_twins", "fusion", "gossip", "gradient", "gradient_noise", "keep_best", "learning_rate", "links", "local_epochs", "local_parameters", "local_steps", "loss", "lr", "lr_scaling", "max_staleness", "measure_every", "metrics", "micro_batch_size", "model", "n", "network", "not_finite", "optimizer", "optimizer_state", "own_tests", "plain", "precision", "pretraining", "rounds", "running_statistics", "seconds", "seed", "snapshot_every", "starts", "steps", "task", "tokens", "topology", "twins", "whole_rounds"]] | None = None,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,
@@ -462,7 +462,7 @@ def tune(
     *,
     lr: Iterable[float] | None = None,
     validation: int | float | None = None,
-    by: Sequence[str] = EACH,
+    by: Sequence[str] | None = None,
     tune_on: Mapping[str, Sequence[Any]] | None = None,
     maximize: Compared | None = None,
     minimize: Compared | None = None,

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.results import grid as grid
     from dsgd.study.analysis.results import parts as parts
     from dsgd.study.answers import Verdicts as Verdicts
+    from dsgd.study.benchmark.verdict import Benchmark as Benchmark
     from dsgd.study.claims import at_least as at_least
     from dsgd.study.claims import at_most as at_most
     from dsgd.study.claims import between as between

@@ -1,0 +1,1 @@
+"""Compare an algorithm with strong baselines: tune all alike, train fresh seeds, and give a verdict."""

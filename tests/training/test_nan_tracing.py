@@ -266,7 +266,8 @@ def test_the_folder_gives_the_history_and_the_cause(tmp_path, capsys, dsgd_comma
         with pytest.warns(UserWarning, match=f"run: the run diverged at step {error.step}, ") as warned:
             result = dsgd.load(out, **arguments)
         assert len(warned) == 1
-        assert [row["step"] for row in result.history] == [*range(error.step + 1)]
+        assert [row["step"] for row in result.history[:-1]] == [*range(error.step + 1)]
+        assert result.history[-1] == {"step": error.step, "diverged": 1.0}
         assert str(error) in repr(result)
         assert result.to_target("test_accuracy_mean_model", 0.01).diverged
         with pytest.raises(ConfigError, match="got a run that diverged"):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
 from dsgd.quantities import BESIDE_METRICS, number_in
+from dsgd.storage.added_metrics import with_added
 from dsgd.storage.files import read_if_intact
 from dsgd.storage.locks import Busy, is_locked
 from dsgd.storage.log_check import check_log
@@ -38,7 +39,7 @@ class Record:
     Args:
         path: The folder.
         config: The full configuration.
-        rows: The measurements, oldest first.
+        rows: The measurements, oldest first, with the metrics that were added after the training.
         events: The events, such as "started" and "resumed", with their time.
         environment: The machine, and the versions of packages.
         summary: The summary; empty if the run has not ended, or was killed.
@@ -117,6 +118,7 @@ def read_record(path: Path) -> Record:
     except InputError as error:
         summary = {"status": "damaged", "error": str(error)}
     events, environment = (read_if_intact(read, path) for read in (read_events, read_environment))
+    rows = with_added(path, summary, rows)
     return Record(path, config, rows, events or [], environment or {}, summary, is_running(path))
 
 

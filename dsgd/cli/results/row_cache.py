@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from dsgd._version import __version__
+from dsgd.storage.added_metrics import ADDED_METRICS
 from dsgd.storage.files import json_in, replacing
 from dsgd.storage.hashes import HASH_ENTRY, check_hash, embed_hash
 from dsgd.storage.run_folder import CONFIG, METRICS, SUMMARY
@@ -53,5 +54,7 @@ def _stamp(path: Path) -> str | None:
         files = [os.stat(f"{path}/{name}") for name in SOURCES]
     except OSError:
         return None
+    with suppress(OSError):
+        files.append(os.stat(f"{path}/{ADDED_METRICS}"))
     versions = (f"{file.st_size}:{file.st_mtime_ns}:{file.st_ctime_ns}" for file in files)
     return " ".join([path.name, __version__, *versions])

@@ -83,6 +83,17 @@ def test_every_method_of_a_result(model, out):
     assert LOSS in result._repr_html_()
 
 
+def test_metrics_are_added_to_a_sweep_on_the_gpu(tmp_path):
+    run = run_of(MODELS["batch norm"], steps=2)
+    results = dsgd.sweep(run, out=tmp_path, backend={"name": "local", "device": "cuda"})
+    curvature = {"name": "curvature", "examples": 8, "probes": 0}
+    results = results.with_metrics(mine, curvature, device="cuda")
+    assert results.final("mine").mean == pytest.approx(results.final(LOSS).mean, rel=1e-5)
+    with outside_gpu():
+        expected = results.result().measure(curvature)["lambda_max"]
+    assert dsgd.load_runs(tmp_path).final("lambda_max").mean == pytest.approx(expected, rel=1e-3)
+
+
 def test_a_probe_fits_the_orders():
     result = dsgd.train(run_of(MODELS["built in"], steps=2), device="cuda")
     assert result.probe(examples=8, orders=True, pairs=8)["slopes"]

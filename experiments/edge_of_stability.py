@@ -319,7 +319,8 @@ def _quadratic_table(found: Results) -> Table:
     rows = []
     for rho, edge in EDGES.items():
         ends, models = _settled(found, rho=rho), len(found.select(part="quadratic", rho=rho))
-        rows.append((rho, edge, models, len(ends.values), histories.reach(ends.available), ends.median))
+        middle = median(ends.available) if ends.available else None
+        rows.append((rho, edge, models, len(ends.values), histories.reach(ends.available), middle))
     columns = ("rho", "edge", "runs", "crossed and converged", "least to largest ratio", "median")
     caption = "Ratios at the end of training. None that converges is above 1: the lower bound alone tests."
     return Table("The quadratic regression model, lr 0.05", columns, rows, caption)

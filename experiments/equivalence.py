@@ -285,7 +285,8 @@ def _tables(smooth: Results, paths: Results) -> Iterator[Table]:
     rows = []
     for quantity, (formula, order, margin) in SLOPES.items():
         slopes = smooth.final(f"equivalence_slope_{quantity}")
-        missing, outside = slopes.sample.unavailable, sum(abs(slope - order) > margin for slope in slopes.available)
+        missing = len(slopes.values) - len(slopes.available)
+        outside = sum(abs(slope - order) > margin for slope in slopes.available)
         rows.append((formula, f"{order:g} ± {margin:g}", reach(slopes.available), len(slopes.values), missing, outside))
     columns = ["quantity", "criterion", "smallest to largest slope", "snapshots", "unavailable", "outside"]
     yield Table("Every snapshot's slopes", columns, rows, "Fits over four octaves of s; unavailable if none is stable.")

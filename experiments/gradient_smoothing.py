@@ -250,8 +250,8 @@ def _claims(settings: Settings, networks: Results) -> Iterator[Claim]:
         powers = _scaled(networks.select(kind=kind), "cancelling_span", (small, large)).power("s")
         yield less_than(f"{kind}: cancelling grows", powers, 0.0, words)
     seeds = networks.groups("seed").values()
-    relu = [_scaled(runs.select(kind=RELU), "ratio_span", [small]).mean for runs in seeds]
-    smooth = [_scaled(runs.select(kind=SMOOTH), "ratio_span", [small]).mean for runs in seeds]
+    relu = [histories.mean(_scaled(runs.select(kind=RELU), "ratio_span", [small]).available) for runs in seeds]
+    smooth = [histories.mean(_scaled(runs.select(kind=SMOOTH), "ratio_span", [small]).available) for runs in seeds]
     kinks = one_a_seed(histories.differences(relu, smooth))
     words = f"at s = {small:g} the ratio along the span is smaller for ReLU than for smooth networks"
     yield less_than("kinks are smoothed", kinks, 0.0, words)

@@ -299,7 +299,7 @@ def _answer(settings: Settings, cases: Results, judged: Mapping[str, Judged]) ->
     """What was found, in words and measured numbers."""
 
     def means(what: str, *whose: str) -> list[str]:
-        found = [_score(cases, what, one).mean for one in whose]
+        found = [histories.mean(_score(cases, what, one).available) for one in whose]
         return ["unmeasured" if mean is None else f"{mean:.4f}" for mean in found]
 
     scores = "{}, {} and {}; of a deep ensemble {}, of replicas without gossip {}"

@@ -43,6 +43,7 @@ NOT_RUN = {
 }
 ELSEWHERE = {
     r'(?s).*model="model\.py': "needs the guide's files and runs: tests/cli/test_reopening.py",
+    r"(?s)# leaky|.*from leaky |labels = .*Leaky|methods = dsgd.named\(ours=run,": "tests/docs/test_your_algorithm.py",
     r"# \w+\.py\n": "a file of docs/guides/extending.md: tests/docs/test_extending.py",
     r"(?s).*import track\b": "needs a tracker: tests/docs/test_extending.py",
 }

@@ -10,6 +10,7 @@ BESIDE_FAILED = "a neighbouring learning rate failed"
 TAUGHT = {
     "docs/guides/choosing.md": [BESIDE_FAILED],
     "docs/guides/debugging.md": ["is nan before the first step", "the run diverged"],
+    "docs/guides/your-algorithm.md": ["is at an end of those tried"],
     "docs/networks/byzantine.md": [STALLED],
 }
 # A few steps on a small grid give findings that the programs as written do not.

@@ -100,9 +100,8 @@ def test_results_display_as_escaped_tables_whose_next_calls_run(name, view, numb
 def test_a_display_is_short_and_never_raises_or_warns(histories):
     results = Results({Key(n=i // 2, seed=i % 2): rows for i, rows in enumerate(histories)})
     views = [results]
-    if histories:
-        views.append(results.final_or(None, ACCURACY))
     if results._has(ACCURACY):
+        views.append(results.final_or(None, ACCURACY))
         views.append(results.to_target(ACCURACY, 0.4))
     for shown in views:
         assert len(repr(shown).splitlines()) < 45

@@ -84,7 +84,7 @@ def test_mean_and_median_are_those_of_the_available_values(found):
     loss, sharpness = found.final("loss", method="sgd"), found.final("sharpness", method="sam")
     assert (loss.mean, loss.median) == (pytest.approx(7 / 3), 2.0)
     assert (sharpness.available, sharpness.mean, sharpness.median) == ([1.0, 1.0], 1.0, 1.0)
-    missing = found.final("sharpness", seed=2)
+    missing = found.final("sharpness", method="sam", seed=2)
     assert (missing.available, missing.mean, missing.median) == ([], None, None)
 
 

@@ -86,7 +86,7 @@ def test_the_median_cost_of_a_target_counts_seeds():
     ],
 )
 def test_no_mean_pools_runs_that_differ_in_more_than_the_seed(pool):
-    with pytest.raises(InputError, match="got runs that differ in graph; .* select one value of graph"):
+    with pytest.raises(InputError, match=r"got runs that differ in graph; .* select one value of graph"):
         pool(results(n=4))
     assert pool(results(n=4).select(graph="ring")) is not None
 
@@ -100,7 +100,7 @@ def test_printed_values_have_a_line_for_each_setting():
 
 def test_final_refuses_a_diverged_run_and_final_or_counts_it():
     runs = results([("star", 3)])
-    with pytest.raises(InputError, match="1 of 5 runs that diverged, first graph=star seed=3.*final_or"):
+    with pytest.raises(InputError, match=r"1 of 5 runs that diverged, first graph=star seed=3.*final_or"):
         runs.final(ACCURACY, graph="star")
     assert runs.final(ACCURACY, graph="ring").mean == pytest.approx(OF_SEEDS.mean())
     assert str(runs.final_or(None, ACCURACY, graph="star")).endswith("(4 of 5)")

@@ -107,7 +107,8 @@ def test_a_diverged_run_has_no_best_row_and_a_mixed_sweep_shows_the_last(dsgd_co
     assert "at best step" in dsgd_command("table", "s")[1]
 
     found = dsgd.sweep(dsgd.grid(short, keep_best=[BY, ""]), "mixed")
-    assert found.final("best.test_loss", keep_best="").mean is None
+    with pytest.raises(ValueError, match="expected final values of runs with keep_best"):
+        found.final("best.test_loss", keep_best="")
     for command in ("table", "show", "compare", "runs"):
         assert "These are the last evaluations. 1 of 2 runs kept" in dsgd_command(command, "mixed")[1]
     with pytest.raises(dsgd.UserError, match="keep_best or early_stopping"):

@@ -51,7 +51,9 @@ def test_every_reader_accepts_every_spelling(found, short, long):
             found.final(column).best(name),
             found.values_of(name),
             found.groups(name),
-            found.to_target(column, 0.5).median(**only),
+            found.to_target(column, 0.5).median(
+                **{other: some[0] for other, some in VALUES.items() if other != short}, **only
+            ),
             found.markdown(column, rows=name, bold=name, minimize=ACCURACY, percent=[column]),
             found.markdown(f"step until {column} >= 0.5", over=name),
         ]
@@ -105,9 +107,9 @@ def test_a_key_converts_to_a_dict(found):
     assert key["task.partition.alpha"] == 0.1
 
 
-def test_final_warns_of_a_misspelt_column(found):
-    with pytest.warns(UserWarning, match="did you mean test_accuracy"):
-        assert found.final("test_acc").mean is None
+def test_final_refuses_a_misspelt_column(found):
+    with pytest.raises(ValueError, match="did you mean test_accuracy"):
+        found.final("test_acc")
 
 
 @pytest.mark.slow

@@ -105,7 +105,7 @@ def test_a_setting_in_neither_rows_nor_columns_is_pooled_only_if_asked():
     apart, pooled = results().tabulate(rows="method"), results().tabulate(rows="method", over="graph")
     assert (apart.columns[:2], len(apart.rows)) == (["method", "graph"], 4)
     assert pooled.entries[0][1].mean == pytest.approx(np.mean([*ENDS["a_1", "ring"], *ENDS["a_1", "star"]]))
-    assert "The runs of a mean differ in seed and graph." in pooled.notes
+    assert "Each seed counts once, with its mean over graph." in pooled.notes
 
 
 def test_missing_and_diverged_runs_are_visible_and_never_best():

@@ -182,7 +182,7 @@ def with_fixed_peak(lr, seed):
         ({"validation": 64}, "validation"),
         ({"by": "seed"}, "by"),
         ({"by": ["algorithm"]}, "by"),
-        ({"by": None}, "by"),
+        ({"by": 3}, "by"),
         ({"seed": 3}, "seed"),
         ({"tune_on": [0]}, "tune_on"),
         ({"tune_on": {"n": [4]}}, "tune_on"),

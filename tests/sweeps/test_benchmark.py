@@ -91,7 +91,7 @@ def test_a_winner_needs_a_clear_lead_on_all_its_seeds(own, other, winner, words)
 def test_the_answer_has_the_tables_p_value():
     methods = {"ours": (BASE + 0.006 + NOISE, 1, 0, 3), "a": (BASE, 1, 1, 3)}
     assert made_up(methods).winner == "ours"
-    found = made_up(methods | {name: (BASE + 0.005, 1, 0, 3) for name in "bcd"})
+    found = made_up(methods | dict.fromkeys("bcd", (BASE + 0.005, 1, 0, 3)))
     assert found.winner is None
     assert f"not significant, p = {found.table.rows[1][3]})" in found.answer
 

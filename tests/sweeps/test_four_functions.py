@@ -93,7 +93,7 @@ def test_each_compared_setting_is_tuned_separately_as_by_the_command(dsgd_comman
         "topology=eight seed=5": 0.8,
     }
     assert len(dsgd.tune(dsgd.Run(**TINY), topology=graphs, lr=rates, by=[]).choices) == 1
-    assert len(dsgd.tune(dsgd.Run, topology=graphs, lr=rates).choices) == 1  # a factory, as released
+    assert len(dsgd.tune(dsgd.Run, topology=graphs, lr=rates).choices) == 2  # a function too
     plans = job_of(dsgd.equivalence, tuned, seed=range(2, 4)).plans
     assert [(str(key), plan.run.lr) for key, plan in plans.items()] == [("topology=pair", 0.2), ("topology=eight", 0.8)]
 

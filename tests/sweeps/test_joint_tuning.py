@@ -128,13 +128,10 @@ def test_a_better_trial_beside_a_failure_is_warned_of_and_a_failed_line_is_no_er
         assert dsgd.tune(methods()["ours"], search=[*grid], **grid, widen=0).best()["algorithm.beta"] == 0.6
 
 
-@pytest.mark.filterwarnings("error:by")
-def test_a_function_without_by_names_and_warns_of_what_it_pools(scored):
+def test_a_function_pools_only_the_settings_that_by_leaves_out(scored):
     values = {"run": ["ours", "plain"], "seed": [0], "lr": GRID["lr"], "widen": 0}
-    with pytest.warns(UserWarning, match=r"^by: got none, so all values of run get one setting.*by=\['run'\]"):
-        assert "mean over run=ours,plain seed=0." in repr(dsgd.tune(from_function, **values))
-    dsgd.tune(from_function, **values, by=[])
-    dsgd.tune(from_function, **values | {"run": ["ours"], "seed": [0, 1]})
+    assert "mean over seed=0." in repr(dsgd.tune(from_function, **values))
+    assert "mean over run=ours,plain seed=0." in repr(dsgd.tune(from_function, **values, by=[]))
 
 
 @pytest.mark.parametrize(

@@ -40,12 +40,3 @@ def test_tunings_of_other_problems_and_plain_sweeps_stay(tmp_path):
         run = RUN.with_settings(**{"task.zeta": zeta})
         dsgd.sweep(dsgd.tune(run, lr=[zeta / 2, zeta], widen=0, out=tmp_path), seed=[1], out=tmp_path)
     assert rates(dsgd.load_runs(tmp_path)) == [0.02, 0.1, 0.3]
-
-
-def test_a_function_is_tuned_for_each_of_its_settings_by_default():
-    def make(lr, algorithm, seed):
-        return RUN.with_settings(lr=lr, algorithm=algorithm, seed=seed)
-
-    values = {"lr": [0.05, 0.1], "algorithm": ["dsgd", "centralized"], "seed": [0], "widen": 0}
-    assert [*map(str, dsgd.tune(make, **values).choices)] == ["algorithm=dsgd", "algorithm=centralized"]
-    assert len(dsgd.tune(make, **values, by=[]).choices) == 1

@@ -74,8 +74,7 @@ def test_a_diverged_run_raises_by_default_and_is_not_trained_again():
         dsgd.sweep(runs, "out")
     found = dsgd.sweep(runs, "out", accepts_divergence=True, observers=[steps := Steps()])
     assert (states("out"), steps) == (["finished", "diverged"], [])
-    with pytest.warns(UserWarning, match="diverged"):
-        assert found.final(LOSS).mean == found.final(LOSS, seed=0).mean
+    assert found.final_or(None, LOSS).mean == found.final(LOSS, seed=0).mean
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ from dsgd.storage.files import write_atomically
 from dsgd.storage.mirror import storage_option
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.safe_yaml import to_text
+from dsgd.study.analysis.arms import is_seed
 from dsgd.study.analysis.keys import Key
 from dsgd.study.run_store import refuse_foreign
 from dsgd.study.sweeps import StudyError
@@ -39,7 +40,6 @@ from dsgd.study.sweeps.tuning_job import (
     checked_values,
     format_scores,
     format_values,
-    is_seed,
     pooled_settings,
     searched_settings,
     trials_note,

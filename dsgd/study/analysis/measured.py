@@ -19,7 +19,7 @@ from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
 
 SELECT = "select one value of {0}, or average within each seed by .reduce({0!r})"
-NEXT = ("measured.mean", "measured.values")
+NEXT = ("print(measured)", "measured.values")
 SMALL = 0.01  # below it, three decimals would show one digit at most
 
 

@@ -222,7 +222,7 @@ def table(
 
     skipped, has_gaps = _empty_cells(grid, unsupported)
     blocks = [(head, {**entries, **skipped}) for head, entries in blocks]
-    difference_notes = []
+    difference_notes: list[str] = []
     if layout.against is not None:
         blocks, difference_notes = _with_differences(grid, blocks, means, layout)
     heads, body = _arranged(grid, blocks, layout, counts_runs=layout.is_list and bool(means))

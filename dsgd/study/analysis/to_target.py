@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.arms import Networks
     from dsgd.study.analysis.histories import History
 
-NEXT = ('arrivals.median("steps")', "arrivals.tabulate()")
+NEXT = ("arrivals.tabulate()",)
 
 
 class Arrivals(Mapping[Key, Arrival]):

@@ -175,7 +175,9 @@ def _singles(part: Any) -> Iterator[Mapping[str, Any]]:
 
 def _single_name(part: Mapping[str, Any], everyone: Sequence[Mapping[str, Any]], by_name: bool) -> str:
     alike, words = [one for one in everyone if one.get("name") == part.get("name")], [str(part.get("name"))]
-    numbers = [name for name, value in part.items() if name != "name" and number_in(value)]
+    numbers = [name for name, value in part.items() if number_in(value) is not None]
+    # A parameter that is 0 stays the main one if other runs have set it, so that all their names have one form.
+    numbers = [name for name in numbers if any(number_in(one.get(name)) for one in (*alike, part))]
     # The two lengths of `on_off` belong together, and each needs its name.
     main = [] if by_name else numbers[:2] if part.get("name") == "on_off" else numbers[:1]
     main = [] if by_name else ["attackers"] if "attackers" in part else main

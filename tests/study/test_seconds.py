@@ -84,6 +84,8 @@ def test_parts_have_short_names_until_an_option_names_their_parameters():
     assert len(found.tabulate(rows={"compressor": ["top_k"]}).rows) == 2
     both = {"name": "together", "parts": [{"name": "lossy", "probability": 0.1}, {"name": "on_off", "on": 5, "off": 2}]}
     assert part_name(both) == "lossy 0.1 + on_off on 5 off 2"
+    lossy = [{"name": "lossy", "probability": probability} for probability in (0.0, 0.2)]
+    assert [part_name(part, lossy) for part in lossy] == ["lossy 0.0", "lossy 0.2"]
 
 
 def make(network=None, seed=0):

@@ -204,7 +204,7 @@ def test_the_tables_of_a_sweep_mark_only_the_failed_runs(dsgd_command, tmp_path)
     found = dsgd.load_runs("a")
     table, costs = found.tabulate(flag=True), found.to_target("test_accuracy_mean_model", 0.5).tabulate(flag=True)
     assert "†" not in str(json.loads(dsgd_command("table", "a", "--rows", "algorithm", "--json")[1])["rows"])
-    marks = {out: FLEW_APART, dsgd_command("show", "a")[1]: FLEW_APART, dsgd_command("table", "a")[1]: "†"}
+    marks = {out: "†", dsgd_command("show", "a")[1]: "†", dsgd_command("table", "a")[1]: "†"}
     marks |= {table.latex(): r"\dagger", table.markdown(): "†", table.csv(): "yes", str(costs): "†"}
     marks |= {file.read_text(): FLEW_APART for file in (tmp_path / "a").glob("*.csv")}
     for text, mark in marks.items():

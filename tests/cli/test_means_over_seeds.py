@@ -14,9 +14,10 @@ import pytest
 from scipy import stats
 
 import dsgd
-from dsgd.cli.results.sweep_tables import csv_of_table, summary_of
+from dsgd.cli.results.sweep_tables import csv_of_table
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study import Key
+from tests.helpers.sweeps import summary_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(diverged|left out|loss rose|points; for more)")
 
@@ -160,7 +161,7 @@ def test_the_folder_tells_the_methods_apart():
 @pytest.mark.slow
 def test_a_sweeps_table(printed):
     text = printed("show")
-    assert_printed(text, r"(?m)^\d.*?# \[#, #\]", student)  # the first cell of each row
+    assert_printed(text, r"(?m)^\d.*?# ± #", mean_and_half)  # the first cell of each row
     assert re.search(r"21 of 22 .*\(20 of 22\)", text)
     table = json.loads(printed("show", "--json"))["summary"]["table"]
     assert [(row["runs"], row["ok"], row["metrics"][LOSS]["n"]) for row in table] == [(20, 20, 20), (22, 21, 20)]

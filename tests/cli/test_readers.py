@@ -8,10 +8,10 @@ import pytest
 
 import dsgd
 from dsgd.cli.results import report
-from dsgd.cli.results.sweep_tables import summary_of
 from dsgd.errors import UserError
 from dsgd.storage.locks import locked
 from dsgd.storage.run_index import Entry, Request
+from tests.helpers.sweeps import summary_of
 
 LOSS, OUT = "test_loss_mean_model", Path("sweep")
 

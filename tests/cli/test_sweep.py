@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd.cli.results import sweep_tables
+import dsgd
 from dsgd.statistics import mean_interval
 from dsgd.storage import run_folder
 from tests.helpers.commands import SMALL
@@ -35,7 +35,7 @@ def test_a_sweep_trains_the_product_and_tells_means_over_seeds(dsgd_command):
     for row, (n, own) in zip(found["table"], ((4, "n-4_"), (6, "n-6_")), strict=True):
         values = [last["consensus_distance"] for name, last in finals("here").items() if name.startswith(own)]
         expected = mean_interval(values)
-        assert (row["values"], row["runs"], row["ok"]) == ({"topology.n": n}, 3, 3)
+        assert (row["values"], row["runs"], row["ok"]) == ({"n": n}, 3, 3)
         told = row["metrics"]["consensus_distance"]
         assert [told["mean"], told["lo"], told["hi"]] == pytest.approx([expected.estimate, expected.lo, expected.hi])
 
@@ -154,12 +154,33 @@ def test_workers_train_side_by_side(dsgd_command):
     assert (status, [run["status"] for run in json.loads(out)["runs"]]) == (0, ["ok"] * 4)
 
 
-def test_a_table_is_of_the_runs_that_ended_well():
-    def row(seed, status, **metrics):
-        return {"label": f"seed={seed}", "values": {"seed": seed}, "folder": "a", "status": status, "metrics": metrics}
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("swept", "name"),
+    [("topology=ring,complete", "graph"), ("measure_every=1,2", "measure_every"), ("lr=0.1,30,1e38", "lr")],
+)
+def test_a_sweep_ends_with_the_table_of_dsgd_table_and_tabulate(dsgd_command, swept, name):
+    words = ["task=digits", "n=4", "steps=4", swept, "seed=0,1,2", "--out", "here"]
+    metrics = [
+        "train_loss_mean_model",
+        "test_accuracy_mean_model",
+        "test_accuracy_replicas_worst",
+        "consensus_distance",
+    ]
+    printed = dsgd_command("run", *words)[1]
+    table = dsgd.load_runs("here").tabulate(*metrics)
+    assert (table.columns[:2], table.rows[0][1]) == ([name, "runs"], 3)
+    assert dsgd_command("table", "here", *(f"--y={metric}" for metric in metrics))[1] == f"{table}\n"
+    for text in (printed, dsgd_command("show", "here")[1], dsgd_command("resume", "here")[1]):
+        assert text.startswith(f"{table}\n\n")
 
-    rows = [row(0, "ok", loss=1.0, kind="x"), row(1, "ok", loss=3.0, gap=None), row(2, "diverged", loss=99.0)]
-    (found,) = sweep_tables.table_of(rows)
-    assert (found["runs"], found["ok"], list(found["metrics"])) == (3, 2, ["loss"])
-    assert found["metrics"]["loss"]["mean"] == 2.0
-    assert found["metrics"]["loss"]["n"] == 2
+    lines = [*csv.DictReader(Path("here/table.csv").read_text().splitlines())]
+    assert [*lines[0]][:2] == [name, "runs"]
+    for line, entries in zip(lines, table.entries, strict=True):
+        if name == "lr" and float(line["lr"]) == 1e38:
+            assert [entry.text for entry in entries[1:3]] == ["0 of 3", "diverged"]
+            assert (line["runs"], line["ok"], line[metrics[0]]) == ("3", "0", "")
+        else:
+            mean, high = float(line[metrics[0]]), float(line[f"{metrics[0]}_hi"])
+            assert (mean, high - mean) == pytest.approx((entries[2].mean, entries[2].half))
+    assert Path("here/runs.csv").read_text().startswith(f"{swept.partition('=')[0]},seed,folder,status,")

@@ -5,6 +5,7 @@ import signal
 from pathlib import Path
 
 import dsgd
+from dsgd.cli.results.sweep_tables import read_outcome
 from dsgd.storage.run_folder import read_events
 from dsgd.study.run_store import read_store
 
@@ -35,6 +36,10 @@ class Steps(list):
 
 def current(folder):
     return [run for run in read_store(Path(folder)).runs if not run.replaced]
+
+
+def summary_of(folder):
+    return read_outcome(folder, read_store(folder).runs).summary
 
 
 def states(folder):

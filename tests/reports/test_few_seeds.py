@@ -7,7 +7,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.cli.results.sweep_tables import in_print, summary_of
 from dsgd.reports import plots
 from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.measurements import mean_curve
@@ -251,7 +250,7 @@ def test_tabulate_without_flags_warns_and_keeps_its_cells():
 @pytest.mark.usefixtures("undrawn")
 def test_summaries_plots_and_pages_name_the_far_seed(sweep, dsgd_command):
     far = "is far from the other seeds, and counts in the mean: test"
-    assert in_print(summary_of(sweep)).count(f"warning: seed 7 of batch_size=4 {far}") == 1
+    assert dsgd_command("show", str(sweep))[1].count(f"warning: seed 7 of batch_size = 4 {far}") == 1
     with pytest.warns(UserWarning, match=f"seed 7 of batch_size = 4 {far}"):
         assert dsgd_command("plot", str(sweep), "--out", "a.svg")[0] == 0
     assert dsgd_command("report", str(sweep), "--out", "sweep.html")[0] == 0

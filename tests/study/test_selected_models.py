@@ -83,7 +83,8 @@ def test_every_reader_agrees_with_the_kept_weights_of_an_extended_sweep(dsgd_com
     assert json.loads(dsgd_command("table", "s", "--json")[1])["columns"] == found.tabulate().columns
     compared = json.loads(dsgd_command("compare", str(first), str(second), "--json")[1])["metrics"]
     assert sum(compared[f"best.{LOSS}"]) / 2 == pytest.approx(loss)
-    for words in (["show", "s"], ["show", str(first)], ["compare", "s"]):
+    assert "test accuracy at best step" in dsgd_command("show", "s")[1]
+    for words in (["show", str(first)], ["compare", "s"]):
         assert f"best.{ACCURACY}" in dsgd_command(*words)[1]
     assert f"best.{LOSS} {judge(first)[0]:.4g}" in repr(dsgd.load(first))
 
@@ -142,10 +143,12 @@ def test_a_stopped_run_prints_the_epsilon_of_its_full_length(dsgd_command):
     assert accountant.get_epsilon(1e-5) == FULL
 
     Path("p.yaml").write_text(json.dumps(PRIVATE))
-    for words in (["--out", "one"], ["seed=0,1", f"keep_best={BY}", "--out", "s"]):
-        text = dsgd_command("run", "p.yaml", *words)[1]
-        assert "3.71" in text
-        assert "1.40" not in text
+    alone = dsgd_command("run", "p.yaml", "--out", "one")[1]
+    assert "3.71" in alone
+    assert "1.40" not in alone
+    heads, cells = dsgd_command("run", "p.yaml", "seed=0,1", f"keep_best={BY}", "--out", "s")[1].splitlines()[:2]
+    assert heads.endswith("full-length epsilon")
+    assert cells.endswith(" 3.72")
     for words in (["show", "one"], ["compare", "s"], ["table", "s", "--y", "epsilon"]):
         assert "3.71" in dsgd_command(*words)[1]
     for file in ("s/runs.csv", "s/table.csv"):

@@ -11,7 +11,6 @@ from scipy import stats
 
 import dsgd
 from dsgd.algorithms import QgDsgdm
-from dsgd.cli.results.sweep_tables import in_print, table_of
 from dsgd.errors import InputError
 from dsgd.quantities import quantity_of
 from dsgd.reports.digits import printed
@@ -220,10 +219,6 @@ def test_printed_intervals_stay_in_the_range_of_an_accuracy():
     assert str(low) == "0.230 [0.000, 0.596]"
     assert str(high.percent).endswith(", 100.000]")
     assert str(low.minus(high)).startswith("-0.730 [-1.0")
-    rows = [{"values": dict(key), "status": "ok", "metrics": rows[-1]} for key, rows in found.items()]
-    text = in_print({"table": table_of(rows), "runs": rows, "folder": ""})
-    assert "0.23 [0.00, 0.60]" in text
-    assert "0.960 [0.831, 1.000]" in text
 
 
 @pytest.mark.parametrize("layout", [{}, {"rows": "method", "columns": "graph"}])

@@ -6,9 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table, summary_of
+from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table
 from dsgd.study import run_store
-from tests.helpers.sweeps import WORDS, current, resumed_at, states
+from tests.helpers.sweeps import WORDS, current, resumed_at, states, summary_of
 
 pytestmark = pytest.mark.slow
 

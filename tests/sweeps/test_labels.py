@@ -7,8 +7,7 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd.cli.results.sweep_tables import summary_of
-from tests.helpers.sweeps import WORDS
+from tests.helpers.sweeps import WORDS, summary_of
 
 
 def net():

@@ -126,6 +126,9 @@ def test_an_edited_configuration_file_adds_runs_with_a_warning(dsgd_command):
         assert dsgd_command("run", "my.yaml", "seed=0,1", "--out", "rates")[0] == 0
     with pytest.warns(UserWarning, match="also differ in learning_rate"):
         assert rates_and_seeds("rates") == RATES
+    assert Path("rates/runs.csv").read_text().startswith("lr,seed,")
+    table = [line.split(",")[:2] for line in Path("rates/table.csv").read_text().splitlines()]
+    assert table == [["lr", "runs"], ["0.1", "2"], ["0.5", "2"]]
 
 
 @pytest.mark.slow
@@ -136,7 +139,7 @@ def test_a_call_keeps_the_names_of_a_command_s_settings(dsgd_command, graphs):
     runs = dsgd.grid(lambda graph, seed: dsgd.Run(**settings, topology=graph, seed=seed), graph=graphs, seed=[0, 1])
     dsgd.sweep(runs, "out")
     summary = json.loads(dsgd_command("show", "out", "--json")[1])["summary"]
-    assert sorted((row["values"]["topology.graph"], row["runs"]) for row in summary["table"]) == [
+    assert sorted((row["values"]["graph"], row["runs"]) for row in summary["table"]) == [
         ("ring", 2),
         ("star", 2),
     ]

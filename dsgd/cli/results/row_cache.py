@@ -18,7 +18,7 @@ from dsgd.storage.run_index import INDEX
 from dsgd.study.run_store import RESULTS, StoredRun
 
 CACHE = ".rows.json"
-SOURCES = (SUMMARY, METRICS, CONFIG)
+SOURCES = (SUMMARY, METRICS, CONFIG, "env.json")
 
 Row = dict[str, Any]
 

@@ -18,6 +18,7 @@ from typing import Any
 from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.next_commands import argument, rebuildable_requests, stored_command
+from dsgd.cli.results.sweep_tables import counted_runs, is_finished
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
@@ -181,16 +182,18 @@ def _extensions(folder: Path) -> Facts:
 
 
 def _of_sweep(folder: Path) -> Facts:
-    from dsgd.cli.results.sweep_tables import summary_of
-
-    last, store = json_in(folder / SWEEP) if (folder / SWEEP).is_file() else {"finished": True}, read_store(folder)
-    summary: Facts = last | summary_of(folder, store)
+    """Return the facts of a sweep, with its `stored_runs` from which `dsgd show` makes the table."""
+    last = json_in(folder / SWEEP) if (folder / SWEEP).is_file() else {"finished": True}
+    store = read_store(folder)
+    counted = counted_runs(store.runs)
+    finished = is_finished(counted)
     if not (folder / INDEX).is_dir():  # then only the command knows of runs that have not started
-        summary["finished"] = summary["finished"] and last["finished"]
-    found: Facts = {"status": "ok" if summary["finished"] else "unfinished", "runs": len(summary["runs"])}
+        finished = finished and last["finished"]
+    found: Facts = {"status": "ok" if finished else "unfinished", "runs": len(counted), "metrics": {}}
+    found |= {"summary": last, "stored_runs": store.runs}
     left = [run for run in store.runs if run.state not in RESULTS]
     said = store.warnings + left_out(folder, left, store.runs)
-    return found | {"metrics": {}, "summary": summary} | ({"warnings": said} if said else {})
+    return found | ({"warnings": said} if said else {})
 
 
 def _of_runs(folder: Path) -> Facts:

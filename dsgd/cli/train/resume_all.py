@@ -15,7 +15,7 @@ from typing import Any
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, rebuildable_requests, stored_command
-from dsgd.cli.results.sweep_tables import summary_of
+from dsgd.cli.results.sweep_tables import read_outcome
 from dsgd.cli.train import equivalence, tune
 from dsgd.cli.train.jobs import execution_of, job_errors
 from dsgd.cli.train.old_jobs import old_job
@@ -37,7 +37,7 @@ from dsgd.recording.stored.policy import require_files
 from dsgd.storage import host
 from dsgd.storage.later_settings import OF_SINGLE_RUNS
 from dsgd.storage.locks import refuse_busy
-from dsgd.storage.run_folder import jsonable, unit_of
+from dsgd.storage.run_folder import unit_of
 from dsgd.storage.run_index import JOB, Request, read_job, refuse_reserved
 from dsgd.study.analysis.keys import Key
 from dsgd.study.discovery import find_study
@@ -106,7 +106,7 @@ def resume_all(
         told["seconds"] = time.perf_counter() - began
         store = read_store(folder)
         output.say(*(f"warning: {sentence}" for sentence in store.warnings))
-        show_table(folder, jsonable(summary_of(folder, store) | told), error, as_json)
+        show_table(read_outcome(folder, store.runs), told, error, as_json)
     elif error:
         raise error
     else:

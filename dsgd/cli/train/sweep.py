@@ -19,7 +19,15 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
-from dsgd.cli.results.sweep_tables import cached_summary, csv_of_runs, csv_of_table, in_print, run_row, table_of
+from dsgd.cli.results.sweep_tables import (
+    SweepOutcome,
+    cached_summary,
+    csv_of_runs,
+    csv_of_table,
+    read_outcome,
+    run_row,
+    with_contents,
+)
 from dsgd.cli.train.dry_run import show_sweep
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.config import BESIDE_RUN, ConfigError
@@ -33,7 +41,7 @@ from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_index import INDEX
 from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, read_requests
+from dsgd.study.run_store import LENGTHS, listed_runs, read_requests
 from dsgd.study.run_store import SWEEP as MARK
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.jobs import execute
@@ -46,8 +54,6 @@ if TYPE_CHECKING:
 
     from dsgd.config import Config
     from dsgd.config.sweeps import Choice, Sweep
-
-FINISHED = ("ok", "diverged", "unsupported")
 
 
 def default_folder(typed: TypedSettings, name: str) -> Path:
@@ -176,16 +182,15 @@ def conduct(
     job, configs = job_of(settings, points, skipped), [point.config for point in points]
     folder = out or default_folder(settings, configs[0].name)
 
-    def rows_of(folders: Mapping[str, Path]) -> list[dict[str, Any]]:
-        return [run_row(label, dict(job.keys[label]), path) for label, path in folders.items()]
-
     def show(swept: Swept) -> None:
-        summary = _summary(settings, shlex.join(command), folder, [*rows_of(swept.folders), *skipped])
-        summary |= {"trained": swept.trained, "seconds": time.perf_counter() - began}
-        show_table(folder, summary, swept.error, as_json, not flags["no_csv"])
+        outcome = read_outcome(folder, [*map(with_contents, listed_runs(folder, [swept.request]))])
+        details = _details(settings, shlex.join(command), outcome.summary["runs"])
+        details |= {"trained": swept.trained, "seconds": time.perf_counter() - began}
+        show_table(outcome, details, swept.error, as_json, not flags["no_csv"])
 
     if dry_run:
-        show_sweep(rows_of(job.place(folder).folders), configs, as_json)
+        rows = [run_row(label, dict(job.keys[label]), path) for label, path in job.place(folder).folders.items()]
+        show_sweep(rows, configs, as_json)
         output.say(*job.remarks())
         return
     command = sweep_command(settings, out, **flags)
@@ -196,9 +201,11 @@ def conduct(
 
 
 def show_table(
-    folder: Path, summary: dict[str, Any], error: StudyError | None, as_json: bool, csv: bool = True
+    outcome: SweepOutcome, details: dict[str, Any], error: StudyError | None, as_json: bool, csv: bool = True
 ) -> None:
     """Write and print a command's table; the CSV files have all runs that count. Raise StudyError if some failed."""
+    summary = run_folder.jsonable(outcome.summary | details)
+    folder = Path(summary["folder"])
     others = 0
     if csv:
         others = _write_csv_files(folder, summary)
@@ -206,7 +213,7 @@ def show_table(
         for outdated in ("runs.csv", "table.csv"):
             (folder / outdated).unlink(missing_ok=True)
     write_atomically(folder / MARK, run_folder.to_json(summary, indent=2) + "\n")
-    output.show(summary, in_print(summary), as_json)
+    output.show(summary, str(outcome), as_json)
     if others > 0:
         output.say(f"the folder has {others} more run{'s' * (others > 1)}; to see all: dsgd table {argument(folder)}")
     if error:
@@ -226,22 +233,11 @@ def _write_csv_files(folder: Path, summary: dict[str, Any]) -> int:
     return others
 
 
-def _summary(settings: TypedSettings, command: str, folder: Path, rows: list[dict[str, Any]]) -> dict[str, Any]:
+def _details(settings: TypedSettings, command: str, rows: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the keys of sweep.json that describe the command."""
     swept = {name: [row["values"][name] for row in rows] for name in settings.sweep.swept}
     distinct = {name: [v for i, v in enumerate(values) if v not in values[:i]] for name, values in swept.items()}
-    summary: dict[str, Any] = run_folder.jsonable(
-        {
-            "folder": folder,
-            "command": command,
-            "finished": all(row["status"] in FINISHED for row in rows),
-            "swept": distinct,
-            "versions": host.versions(),
-            "git": host.git_commit(),
-            "table": table_of(rows),
-            "runs": rows,
-        }
-    )
-    return summary
+    return {"command": command, "swept": distinct, "versions": host.versions(), "git": host.git_commit()}
 
 
 def _failures(rows: Sequence[dict[str, Any]]) -> str:

@@ -22,6 +22,7 @@ from dsgd.cli.results.sweep_tables import counted_runs, is_finished
 from dsgd.config.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
+from dsgd.storage.added_metrics import with_added
 from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.host import project_in
 from dsgd.storage.integrity import damaged_files, finished_runs, is_checkpoint
@@ -160,6 +161,8 @@ def _of_run(folder: Path) -> Facts:
     if is_running(folder) or not ended:
         return {"status": "unfinished", "steps": rows[-1]["step"] if rows else 0} | found
     check_log(folder, summary := read_summary(folder), rows)
+    if measured and (added := with_added(folder, summary, rows)) is not rows:
+        found["metrics"] = added[-1]
     told = ("seconds", "replica_steps_per_second", "error", "diverged_after", "resumed_at", "bytes_crossed", "dropped")
     texts = ("data", "execution", "stopped_early", "quarantined_nodes", "traceback", "workers")
     found |= {name: summary[name] for name in (*told, *texts) if name in summary}

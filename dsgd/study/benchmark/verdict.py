@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -27,6 +28,10 @@ BYTES = "bytes_sent"
 AVERAGED, REPLICAS = "_mean_model", "_replicas_mean"
 AS_MUCH = 1.05  # a baseline that sends up to this multiple of the user's bytes sends as much
 LEVEL = 0.05
+UNBROKEN, NO_BREAK = (
+    re.compile(r"\S+ \[.*?\]|p [=<] "),
+    "\N{NO-BREAK SPACE}",
+)  # an interval or a p-value stays on its line
 WIDTH = 120  # characters of the printed answer's lines
 SIGN_TEST_FROM = 6  # seeds; so many equal differences have p < 0.05 in a sign test
 ROUNDING_POWER = 1.5  # a squared error that has shrunk by this power of the machine epsilon is mostly rounding
@@ -101,7 +106,9 @@ class Benchmark:
         return replace(table, notes=[*table.notes, *notes])
 
     def __str__(self) -> str:
-        return f"{fill(self.answer, WIDTH, break_on_hyphens=False)}\n\n{self.table}"
+        joined = UNBROKEN.sub(lambda number: number[0].replace(" ", NO_BREAK), self.answer)
+        answer = fill(joined, WIDTH, break_on_hyphens=False).replace(NO_BREAK, " ")
+        return f"{answer}\n\n{self.table}"
 
     __repr__ = __str__
 

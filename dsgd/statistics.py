@@ -329,6 +329,13 @@ def two_sided_p(values: Sequence[float]) -> float:
     return float(2 * stdtr(len(numbers) - 1, -abs(t)))
 
 
+def sign_test_p(wins: int, losses: int) -> float:
+    """Return the two-sided p for pairs that either side is equally likely to win. Ties do not count."""
+    from scipy import stats
+
+    return float(stats.binomtest(wins, wins + losses).pvalue) if wins + losses else 1.0
+
+
 def mean_within_seed(values: Sequence[float | None]) -> float | None:
     """Return the mean of one seed's runs; None if one has no value, since the others are no fair sample of them."""
     known = [value for value in values if value is not None]

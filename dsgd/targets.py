@@ -289,6 +289,8 @@ def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:
         raise InputError(f"got {column!r}, which light evaluations leave out; expected {remedy}")
     if str(column).startswith(BEST) and not any(BEST + "step" in row for rows in runs for row in rows):
         raise InputError(f"got {column!r}; expected final values of runs with keep_best or early_stopping")
+    if any(isinstance(row.get(column), str) for rows in runs for row in rows):
+        raise InputError(f"got {column!r}, which holds texts; expected numbers. For texts, print results.final(...)")
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     there = ", ".join(sorted(names - {*BESIDE_METRICS}))
     wanted = f"one of {there}" if there else "runs with metrics"

@@ -4,7 +4,7 @@ python -m benchmarks.defaults > benchmarks/results/defaults.md   # all jobs
 python -m benchmarks.defaults lenet table --pairs 1              # some jobs or groups
 
 core:     lenet, words, mlp, vit, lstm, curves, grid, noisy, noisy-custom, table
-digits:   graphs, tune, equivalence
+digits:   graphs, tune, verdict, equivalence
 gallery:  the scripts in docs/examples/convex, by their names without .py
 
 The exit status is 1 if `table` or a script of the gallery prints other numbers than its yardstick.

@@ -79,6 +79,18 @@ def tune() -> Contest:
     return Contest(tuning, lambda: 12 * torch_scripts.one_run(DIGITS, evaluates_replicas=False), _warm_up_digits)
 
 
+def verdict() -> Contest:
+    """The script trains only the first nine trials of each method, and every method at the cost of D-SGD."""
+    run = dsgd.Run(**vars(DIGITS), algorithm="qg_dsgdm")
+    job = partial(_seconds_in_folder, dsgd.benchmark, run=run, baselines=["consensus", "exact_diffusion"])
+
+    def script() -> float:
+        tuning = 9 * 2 * torch_scripts.one_run(DIGITS, evaluates_replicas=False)
+        return 3 * (tuning + 10 * torch_scripts.one_run(DIGITS))
+
+    return Contest(job, script, _warm_up_digits)
+
+
 def equivalence() -> Contest:
     training = Training("digits", models.readme_cnn, n=16, batch_size=32, steps=120)
     job = partial(_seconds_in_folder, dsgd.equivalence, **vars(training), lr=0.2, seeds=5)

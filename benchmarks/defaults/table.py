@@ -66,6 +66,7 @@ def groups_of_jobs(cleanup: ExitStack) -> dict[str, dict[str, Job]]:
     digits = {
         "graphs": Job("15 runs on the digits", "PyTorch", "0.25", calls.graphs),
         "tune": Job("6 learning rates and 2 seeds on the digits", "PyTorch", "0.25", calls.tune),
+        "verdict": Job("`dsgd.benchmark` of three methods on the digits", "PyTorch", "0.5", calls.verdict),
         "equivalence": Job("README's equivalence", "PyTorch", "1.2", calls.equivalence),
     }
     gallery = {}

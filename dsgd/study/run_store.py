@@ -368,43 +368,55 @@ def replacements(folder: Path, requests: Sequence[Request]) -> dict[str, str]:
 
 def _retuned(requests: Sequence[Request], ignored: Collection[str]) -> dict[str, str]:
     """Return the tuned runs whose arm a later tuning has given other values, by name, each with the reason."""
-    later_by_arm: dict[str, dict[str, tuple[Entry, dict[str, Any]]]] = defaultdict(dict)
+    later: list[_TunedArm] = []
     seen = set[str]()
     replaced = dict[str, str]()
     for request in reversed(requests):
-        tuned = [(entry, request.tuned[entry.label]) for entry in request.entries if entry.label in request.tuned]
-        for entry, values in tuned:
-            if entry.name in seen:
-                continue
-            for new, new_values in later_by_arm[_tuned_arm(entry, values)].values():
-                if _differ_by_tuning(entry, values, new, new_values, ignored):
-                    replaced[entry.name] = f"replaced by {new.name}, of a later tuning"
-
+        arms = _tuned_arms(request, ignored) if len(requests) > 1 else []
+        for arm in arms:
+            if new := next((new for new in later if new.retunes(arm)), None):
+                for name in {*arm.names} - seen:
+                    replaced[name] = f"replaced by {new.names[0]}, of a later tuning"
         seen.update(entry.name for entry in request.entries)
-        for entry, values in tuned:
-            later_by_arm[_tuned_arm(entry, values)].setdefault(str(request.order), (entry, values))
+        later += arms
     return replaced
 
 
-def _tuned_arm(entry: Entry, tuned: Collection[str]) -> str:
-    """Return a text that all seeds of a tuned arm share."""
-    return canonical({name: value for name, value in entry.key.items() if name != "seed" and name not in tuned})
+@dataclass(frozen=True)
+class _TunedArm:
+    """The seeds of one tuned arm in a request: their `key`, tuned `values`, flat `settings` and folders."""
+
+    key: Mapping[str, Any]
+    values: Mapping[str, Any]
+    settings: Mapping[str, Any]
+    names: list[str]
+
+    def retunes(self, old: _TunedArm) -> bool:
+        """Return True if the arms differ in tuned values, and in nothing else."""
+        if any(old.key.get(name, value) != value for name, value in self.key.items()):
+            return False
+        differing = {path for path in _differing([old.settings, self.settings]) if not path.endswith("seed")}
+        tuned = set[str]()
+        for name in {*old.values, *self.values}:
+            paths = [*_named({**old.settings, **self.settings}, [name])]
+            if not paths:  # the argument of a user's function may have any name
+                values = old.values.get(name), self.values.get(name)
+                paths = [path for path in differing if (old.settings.get(path), self.settings.get(path)) == values][:1]
+            tuned.update(paths)
+        if "optimizer.momentum" in tuned:  # which must be above 0 for Nesterov's
+            tuned.add("optimizer.nesterov")
+        return bool(differing) and differing <= tuned
 
 
-def _differ_by_tuning(
-    old: Entry, old_values: Mapping[str, Any], new: Entry, new_values: Mapping[str, Any], ignored: Collection[str]
-) -> bool:
-    """Return True if two runs differ in tuned values, and otherwise at most in seeds and `ignored` settings."""
-    before, after = (flat(_settings(entry.config, ignored)) for entry in (old, new))
-    differing = {path for path in _differing([before, after]) if not path.endswith("seed")}
-    tuned = set[str]()
-    for name in {*old_values, *new_values}:
-        paths = [*_named(before | after, [name])]
-        if not paths:  # the argument of a user's function may have any name
-            values = old_values.get(name), new_values.get(name)
-            paths = [path for path in differing if (before.get(path), after.get(path)) == values][:1]
-        tuned.update(paths)
-    return bool(differing) and differing <= tuned
+def _tuned_arms(request: Request, ignored: Collection[str]) -> list[_TunedArm]:
+    arms: dict[str, _TunedArm] = {}
+    for entry in request.entries:
+        if values := request.tuned.get(entry.label):
+            key = {name: value for name, value in entry.key.items() if name != "seed" and name not in values}
+            if (text := canonical(key)) not in arms:
+                arms[text] = _TunedArm(key, values, flat(_settings(entry.config, ignored)), [])
+            arms[text].names.append(entry.name)
+    return [*arms.values()]
 
 
 def differing_settings(old: Entry, new: Entry, ignored: Collection[str] = ()) -> list[str]:

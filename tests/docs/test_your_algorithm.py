@@ -45,7 +45,6 @@ def test_the_scripts_run_and_their_table_compiles(size, tmp_path, monkeypatch, c
 
     found, printed = names["found"], capsys.readouterr().out
     assert printed.startswith(str(found))
-    assert "largest Hessian eigenvalue" in printed
     if size != "short":
         # Other machines round differently.
         assert found.winner != "Leaky"
@@ -54,15 +53,11 @@ def test_the_scripts_run_and_their_table_compiles(size, tmp_path, monkeypatch, c
         (shown,) = blocks(GUIDE, "text")
         for line in shown.split("\n\n")[1].splitlines()[1:]:
             assert line.split()[0] in [printed.split()[0] for printed in str(found.table).splitlines() if printed]
-    options = {
-        "rows": "run",
-        "percent": True,
-        "bold": False,
-        "against": "Leaky",
-        "labels": names["labels"],
-        "math": True,
-    }
-    assert dsgd.load_runs("runs/paper").latex(**options) == Path("table.tex").read_text(encoding="utf-8")
+    loaded = dsgd.load_runs("runs/paper")
+    options = {"rows": "run", "percent": True, "bold": False, "against": "Leaky"}
+    assert loaded.tabulate(**options).rows == found.tabulate("test_accuracy").rows
+    table = loaded.latex("test_accuracy", "lambda_max", **options, show="lr", labels=names["labels"], math=True)
+    assert table == Path("table.tex").read_text(encoding="utf-8")
 
     if shutil.which("pdflatex"):
         preamble, _, body = blocks(GUIDE, "latex")[0].partition("\n")

@@ -56,7 +56,7 @@ def test_every_format_has_the_comparison():
     table = results().tabulate(ACCURACY, "bytes_sent", rows="run", against="dsgd", percent=True)
     row = cells(table, "a")
     assert row["difference"].text == "{:+.1f} [{:.1f}, {:.1f}]".format(row["difference"].mean, *row["difference"].ends)
-    for text in (str(table), table.markdown(), table._html()):
+    for text in (str(table), table.markdown().replace("\\", ""), table._html()):
         assert row["difference"].text in text
     assert row["difference"].text.replace("-", "$-$") + r" & \textless{} 0.001" in table.latex()
     assert r"\multicolumn{3}{c}{test accuracy (\%)}" in table.latex()
@@ -138,4 +138,5 @@ def test_the_commands_compare_a_folders_runs_and_show_measured_seconds(dsgd_comm
     seconds = [json.loads(file.read_text())["seconds"] for file in (tmp_path / "a").glob("runs/*/summary.json")]
     assert sorted(runs.final("training_seconds").available) == sorted(seconds)
     assert "training seconds" in dsgd_command("table", "a", "--y", "training_seconds")[1]
+    assert "--against: got 'ring'" in dsgd_command("table", "a", "--y", "training_seconds", "--against", "ring")[2]
     assert "training_seconds for the measured time" in dsgd_command("table", "a", "--y", "seconds")[2]

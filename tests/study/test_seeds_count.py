@@ -55,6 +55,13 @@ def test_one_seed_has_no_interval_unless_another_seed_is_averaged():
     assert drawn.final(ACCURACY).mean == pytest.approx(OF_SEEDS.mean())
 
 
+def test_a_seed_that_follows_from_the_runs_seed_is_no_other_setting():
+    runs = Results({Key(**key, graph_seed=100 + key["seed"]): rows for key, rows in results().items()})
+    assert runs.final(ACCURACY, graph="ring").mean == pytest.approx(OF_SEEDS.mean())
+    assert runs.tabulate(against="ring").rows == results().tabulate(against="ring").rows
+    assert len(panel(runs, ACCURACY).series) == len(GRAPHS)
+
+
 @pytest.mark.parametrize("x", ["step", "seconds", "n"])
 @pytest.mark.parametrize("lost", [[], [3]])
 def test_a_band_counts_seeds(x, lost):
@@ -116,6 +123,13 @@ def test_a_column_that_no_selected_run_has_is_an_error():
             ask("lambda_max")
     with pytest.raises(InputError, match="'mine', which no run has measured"):
         runs.final("mine", run="other")
+
+
+def test_a_column_of_texts_prints_but_has_no_table():
+    runs = Results({Key(seed=0): [{"step": 1, "scale": "fixed"}]})
+    assert str(runs.final("scale")) == "seed=0: fixed"
+    with pytest.raises(InputError, match="'scale', which holds texts"):
+        runs.tabulate("scale")
 
 
 def test_final_gives_the_cost_of_a_target_as_a_table_does():

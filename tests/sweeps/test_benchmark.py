@@ -9,6 +9,7 @@ import pytest
 from scipy import stats
 
 import dsgd
+from dsgd.algorithms import QgDsgdm
 from dsgd.ensemble.rng import normal_rows
 from dsgd.errors import UserError
 from dsgd.study import Benchmark, Choice, Key, Results, Tuned
@@ -64,7 +65,8 @@ def test_the_rival_is_chosen_by_tuning_among_those_that_send_as_much():
     assert (found.rival, found.winner) == ("tuned", "ours")
     low, high = stats.ttest_rel(100 * (BASE + 0.05 + NOISE), 100 * BASE).confidence_interval()
     first, second, third = re.split(r"(?<=\.) ", found.answer)
-    assert first.startswith("ours beats tuned, the best baseline that sends no more: its test accuracy is higher by")
+    assert first.startswith("ours beats tuned, the best baseline that sends at most 5 % more")
+    assert "its test accuracy is higher by" in first
     assert f"[{low:.2f}, {high:.2f}] points (p < 0.001)" in first
     assert second.startswith("ours loses to costly, which tuned better and sends 2.0 times as much")
     assert third == "ours had more tuning trials than tuned, 9 against 3."
@@ -75,14 +77,16 @@ def test_the_rival_is_chosen_by_tuning_among_those_that_send_as_much():
     [
         (BASE + NOISE, BASE, None, "does not differ significantly from other.*not significant, p = "),
         (BASE - 0.1 + NOISE, BASE, "other", "loses to other.* is lower by"),
-        ([None, *(BASE + 0.1 + NOISE)[1:]], BASE, None, "ours diverges on 1 of 10 seeds"),
+        ([None, *(BASE + 0.1 + NOISE)[1:]], BASE, "ours", r"1 of 10 seeds, .* better on 9 and worse on 1 .*p = 0.021"),
+        ([None, None, *(BASE + 0.1 + NOISE)[2:]], BASE, None, "ours diverges on 2 of 10 seeds"),
+        ([*[None] * 9, 0.9], BASE, "other", "ours diverges on 9 of 10 seeds"),
         (BASE + 0.1 + NOISE, [None, *BASE[1:]], "ours", "beats other.*other diverges on 1 of 10 seeds"),
-        ([None] * 10, BASE, "other", "loses to other.*: ours diverges on 10 of 10 seeds.$"),
+        ([None] * 10, BASE, "other", "loses to other.*: ours diverges on 10 of 10 seeds"),
         ([0.5, 0.75], [0.25, 0.5], None, "is higher by 25"),  # two equal differences are chance
         ([0.75, 0.75], [0.5, 0.5], "ours", "is higher by 25"),  # nothing is random
     ],
 )
-def test_a_winner_needs_a_clear_lead_on_all_its_seeds(own, other, winner, words):
+def test_a_winner_needs_a_clear_lead_and_a_failed_run_loses(own, other, winner, words):
     found = made_up({"ours": (own, 1, 0, 3), "other": (other, 1, 0, 3)})
     assert found.winner == winner
     assert re.search(words, found.answer), found.answer
@@ -124,12 +128,28 @@ def test_every_method_gets_the_same_grid_and_one_momentum():
     assert [[*method.grid] for method in adam.by_name.values()] == [["lr"], ["lr"]]
 
 
+def test_only_the_keys_lr_and_momentum_reach_the_baselines():
+    run = CONVEX.with_settings(algorithm={"name": "qg_dsgdm", "decay": 0.1})
+    ours, same, plain = methods_of(run, ["qg_dsgdm", "dsgd"], {"algorithm.momentum": [0.1, 0.2]}).by_name.values()
+    assert [method.grid["momentum"] for method in (ours, same, plain)] == [[0.1, 0.2], [0, 0.6, 0.9], [0, 0.6, 0.9]]
+    assert (ours.run.scheme.decay, same.run.scheme) == (0.1, QgDsgdm())
+    for method in methods_of(run, ["dsgd"], {"momentum": [0.5], "lr": [1, 3]}).by_name.values():
+        assert method.grid == {"lr": [1, 3], "momentum": [0.5]}
+
+
+def test_a_longer_baseline_sends_more():
+    found = made_up({"ours": (BASE, 10, 0, 3), "other": (BASE, 10, 0, 3)})
+    found.tuned._runs[Key(run="other", seed=0)] = CONVEX.with_settings(steps=3 * CONVEX.steps)
+    assert "which sends 3.0 times as much" in found.answer
+
+
 @pytest.mark.parametrize(
     ("options", "message"),
     [
         ({"baselines": ["exact_difusion"]}, "baselines: .*exact_diffusion"),
         ({"baselines": []}, "baselines: got none"),
         ({"baselines": [CONVEX]}, r"baselines: .*dsgd.named"),
+        ({"maximize": "best.test_accuracy"}, "keep_best: got none"),
         ({"seeds": 1}, "seeds: got 1"),
         ({"seeds": [1, 2]}, "seeds: got"),
         ({"search": ["algorithm.beta"]}, "search: got"),
@@ -165,6 +185,7 @@ def test_on_a_directed_graph_the_rejected_baselines_are_listed_and_the_others_tr
     assert "not symmetric" in found.left_out["diffusion"]
     assert "trains at no learning rate" in found.left_out["unstable"]
     assert f"Left out diffusion: {found.left_out['diffusion']}" in str(found)
+    assert "Ours" in str(found.tabulate(labels={"diffusion": "ED", "push_sum": "Ours"}))
 
 
 @pytest.mark.slow
@@ -200,6 +221,17 @@ def test_other_scores_and_backends_give_a_verdict(score, tmp_path):
     assert found.winner != "consensus"
     assert found.answer.startswith("exact_diffusion ")
     assert found.table.entries[0][4].mean > 0
+
+
+@pytest.mark.thorough
+def test_a_run_without_metrics_gets_that_of_the_score_and_a_second_choice_replaces_the_first(tmp_path):
+    nesterov = {"name": "sgd", "momentum": 0.5, "nesterov": True}
+    run = dsgd.Run(model="linear", n=4, steps=5, metrics=[], optimizer=nesterov)
+    for momentum in (0.6, 0):
+        options = QUICK | {"search": {"momentum": [momentum]}}
+        found = dsgd.benchmark(run, baselines=["adapt_then_combine"], out=tmp_path, **options)
+        assert "its test accuracy is" in found.answer
+    assert len(dsgd.load_runs(tmp_path)) == 6
 
 
 @pytest.mark.thorough

@@ -24,6 +24,13 @@ def test_a_loaded_mean_has_only_the_latest_choice(tmp_path):
     assert len(dsgd.load_runs(tmp_path, replaced=True)) == 10
 
 
+def test_one_arm_may_be_tuned_again(tmp_path):
+    for algorithm, grid in ((["consensus", "extra"], [0.01, 0.02]), ("extra", [0.05, 0.1])):
+        dsgd.sweep(dsgd.tune(RUN, algorithm=algorithm, lr=grid, widen=0, out=tmp_path), seed=[1], out=tmp_path)
+    loaded = dsgd.load_runs(tmp_path)
+    assert [loaded.result(algorithm=name).run.lr for name in ("consensus", "extra")] == [0.02, 0.1]
+
+
 def test_a_functions_argument_may_have_any_name(tmp_path):
     def make(strength, seed):
         return RUN.with_settings(seed=seed, **{"optimizer.weight_decay": strength})

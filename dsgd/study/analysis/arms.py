@@ -50,6 +50,18 @@ def seed_names(names: Collection[str]) -> list[str]:
     return [SEED] if SEED in names else [*filter(is_seed, names)]
 
 
+def seeds_of_keys(keys: Collection[Key]) -> list[str]:
+    """Return the `seed_names` of runs, and then the seeds that follow from these, as a graph's may."""
+    settings = [dict(key.settings) for key in keys]
+    seeds = [*filter(is_seed, dict.fromkeys(name for own in settings for name in own))]
+    names = seed_names(seeds)
+
+    def count(some: Sequence[str]) -> int:
+        return len({tuple(own.get(name) for name in some) for own in settings})
+
+    return [*names, *(name for name in seeds if name not in names and count([*names, name]) == count(names))]
+
+
 def rate_in(config: Mapping[str, Any]) -> float | None:
     """Return the learning rate in a run's configuration; None for a schedule without the parameter `lr`."""
     schedule = config.get("learning_rate")
@@ -168,7 +180,7 @@ class Arms:
 
 def check_one_setting(keys: Collection[Key], remedy: str) -> None:
     """Raise InputError if the runs of a mean differ in more than the seed. `remedy` may have a field for a setting."""
-    seeds = seed_names({name for key in keys for name, _ in key.settings})
+    seeds = seeds_of_keys(keys)
     arms = [dict(arm.shown) for arm in {key.without(seeds): None for key in keys}]
     if len(arms) > 1:
         names = [*dict.fromkeys(name for arm in arms for name in arm)]
@@ -270,6 +282,9 @@ def arms_of(results: Mapping[Key, History], **asked: Names) -> Arms:
     following = dict.fromkeys(name for key in spelled for name, _ in key.following)
     shown = dict.fromkeys([*(name for key in spelled for name, _ in key.shown), *filter(RATES.__contains__, following)])
     keys = [key for _, key in runs]
+    if SEED in known:
+        for name in {*seeds_of_keys(keys)} - {SEED, *taken}:  # they follow from the seed
+            shown.pop(name, None)
     return Arms(
         [settings for settings, _ in runs], [results[key] for key in keys], [*shown], [*following], orders, keys
     )

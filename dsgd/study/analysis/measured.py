@@ -13,7 +13,7 @@ from dsgd.quantities import Quantity, number_in
 from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.reports.plots import Series
 from dsgd.statistics import Interval, mean_over_seeds, shown
-from dsgd.study.analysis.arms import check_one_setting, seed_names, value_text
+from dsgd.study.analysis.arms import check_one_setting, seeds_of_keys, value_text
 from dsgd.study.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.study.analysis.keys import Key, setting_name
 from dsgd.targets import clipped
@@ -179,6 +179,8 @@ class Measured:
         return shown(self._interval("study"), 3)
 
     def __str__(self) -> str:
+        if any(number_in(value) is None for value in self.available):  # such as texts or lists
+            return "\n".join(f"{key}: {value}" for key, value in self.values.items())
         if len(self._by_setting()) > 1:
             return str(self._overview()).rstrip()
         count = len(self.available)
@@ -201,7 +203,7 @@ class Measured:
 
     def _by_setting(self) -> dict[Key, dict[Key, float | None]]:
         """Group the values of the runs that differ only in the seed."""
-        seeds = seed_names({name for key in self.values for name, _ in key.settings})
+        seeds = seeds_of_keys(self.values)
         groups: dict[Key, dict[Key, float | None]] = {}
         for key, value in self.values.items():
             groups.setdefault(key.without(seeds), {})[key] = value

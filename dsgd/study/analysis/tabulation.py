@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import KnobError, bad_value
-from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, UNITS, number_in
+from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, TRAINING_SECONDS, UNITS, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.math_labels import relabelled
 from dsgd.reports.network_labels import computing_notes
@@ -289,13 +289,17 @@ def _with_differences(
     grid: _Grid, blocks: Sequence[Block], means: Sequence[Outcome], layout: Layout
 ) -> tuple[list[Block], list[str]]:
     """Put the paired differences and their p-values beside the block of each mean, and return a note on them."""
+    if all(quantity.column == TRAINING_SECONDS for quantity in means):
+        raise bad_value("against", layout.against, f"none for {TRAINING_SECONDS}, which the runs of a stack share")
     name, references = references_of(grid.arms, grid.cells, grid.rows, grid.columns, layout.against)
     _check_common_seeds(grid, references)
     own = {place: Entry("") for place, reference in references.items() if place == reference}
 
     extended: list[Block] = []
     for quantity, (head, entries) in zip(means, blocks, strict=True):
-        if quantity.column == "bytes_sent" and not quantity.target and len(means) > 1:  # it rarely depends on the seed
+        # Bytes rarely depend on the seed. Runs that were trained together have no independent times.
+        is_traffic = quantity.column == "bytes_sent" and not quantity.target and len(means) > 1
+        if is_traffic or quantity.column == TRAINING_SECONDS:
             extended.append((head, entries))
             continue
         values = {place: grid.by_seed(place, quantity) for place in grid.cells}
@@ -306,9 +310,9 @@ def _with_differences(
         extended.append(((*head, layout.label(DIFFERENCE)), difference_entries(differences, unit, grid.usual) | own))
         if tests := p_entries(differences):
             extended.append(((*head, layout.label(P)), tests | own))
-    notes = [f"Differences from {layout.label(name)} are paired by seed, with their uncorrected 95 % intervals."]
+    notes = [f"difference: the mean minus that of {layout.label(name)}, paired by seed, with its 95 % interval."]
     if any(head[1:] == (layout.label(P),) for head, _ in extended):
-        notes.append("p: the paired t-test, with Holm's correction within each metric.")
+        notes.append("p: the paired t-test, with Holm's correction within each metric. The intervals have none.")
     return extended, notes
 
 

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends.session import reusing_workers
-from dsgd.errors import bad_value
+from dsgd.errors import KnobError, bad_value
+from dsgd.metrics import Accuracy, TokenLoss
+from dsgd.quantities import BEST
 from dsgd.recording.train_run import named_backend
+from dsgd.study.analysis.histories import History
 from dsgd.study.analysis.keys import RUN, Key
+from dsgd.study.analysis.outcomes import diverged
 from dsgd.study.analysis.results import Results
 from dsgd.study.benchmark.methods import BASELINES, MOMENTUM, Methods, check_rivals, methods_of
 from dsgd.study.benchmark.verdict import Benchmark
+from dsgd.study.sweeps.convex_runs import names_optimum
 from dsgd.study.sweeps.criteria import Compared, Criterion
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.search import Search
 from dsgd.study.sweeps.sweep import sweep
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.tuned import Tuned, tuned_runs
-from dsgd.study.sweeps.tuning_job import TuningJob, format_scores, with_exact_score
+from dsgd.study.sweeps.tuning_job import TuningJob, default_score_metric, format_scores, with_exact_score
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:
@@ -90,6 +95,8 @@ def benchmark(
     if type(seeds) is not int or seeds < 2:
         raise bad_value("seeds", seeds, "the number of seeds to report, at least 2")
     methods = methods_of(run, baselines, search or {})
+    score = maximize or minimize
+    _check_best_step(methods, score)
     job = _tuning_job(methods, run.seed, validation, maximize, minimize, widen)
     execution = Execution(backend=named_backend(backend), workers=workers, shows_progress=progress)
     first_seed = run.seed + TUNING_SEEDS
@@ -100,7 +107,7 @@ def benchmark(
         for key, best in tuned.items():
             trials = {TRIALS: tuned._trials(run=key[RUN])}
             key = key.shown_as(Key(**dict(key.shown), **trials)).followed_by(dict(key.following) | trials)
-            runs[key] = with_exact_score(best, maximize or minimize or criterion.name)
+            runs[key] = with_exact_score(best, score) if score else _with_default_score(best, criterion)
         results = sweep(
             runs,
             out,
@@ -110,7 +117,19 @@ def benchmark(
             progress=progress,
             accepts_divergence=True,
         )
-    return Benchmark(methods.ours, _with_score(results, criterion), tuned, methods.left_out)
+    if callable(score):
+        results = _with_column(results, criterion.name, score)
+    # The same labels serve whether or not a baseline is left out.
+    results._whole = Results({**results, **{Key(run=name): [] for name in methods.left_out}})
+    return Benchmark(methods.ours, results, tuned, methods.left_out)
+
+
+def _check_best_step(methods: Methods, score: Compared | None) -> None:
+    """Raise KnobError for a score at the best step, unless each run chooses that step. The test set must not."""
+    if isinstance(score, str) and score.startswith(BEST):
+        for name, method in methods.by_name.items():
+            if not (method.run.keep_best or method.run.early_stopping):
+                raise KnobError("keep_best", f"got none for {name}; expected it or early_stopping, to choose {score}")
 
 
 def _tuning_job(
@@ -151,12 +170,17 @@ def _tune(job: TuningJob, methods: Methods, out: str | Path, execution: Executio
     return tuned, criterion, Methods(trained, left_out)
 
 
-def _with_score(results: Results, criterion: Criterion) -> Results:
-    """Return the runs with a score that a function computes as a column of their last rows."""
-    if criterion.function is None:
-        return results
+def _with_default_score(run: Run, criterion: Criterion) -> Run:
+    """Return the run with the metric that its tuning has used, if its own metrics lack the score."""
+    is_measured = any(isinstance(metric, Accuracy | TokenLoss) for metric in run.metrics)
+    if is_measured or names_optimum(criterion.name):
+        return run
+    return replace(run, metrics=(*run.metrics, default_score_metric(run)()))
+
+
+def _with_column(results: Results, column: str, of: Callable[[History], float | None]) -> Results:
+    """Return the runs with a function of each history in the last row."""
     histories = {}
     for key, rows in results.items():
-        score = {} if "diverged" in rows[-1] else {criterion.name: criterion.function(rows)}
-        histories[key] = [*rows[:-1], {**rows[-1], **score}]
+        histories[key] = rows if diverged(rows) else [*rows[:-1], {**rows[-1], column: of(rows)}]
     return results._with(histories)

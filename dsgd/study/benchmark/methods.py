@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
 from typing import Any
 
+from dsgd.algorithms import ALGORITHMS, Algorithm
 from dsgd.config.checks import check_run
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, UserError, bad_value, one_line
@@ -15,10 +16,9 @@ from dsgd.study.sweeps.tuning import RATES
 from dsgd.study.sweeps.tuning_job import checked_values
 from dsgd.training.recipe.optimizers import Sgd
 from dsgd.training.run import Run
+from dsgd.training.settings.parts import part
 from dsgd.training.settings.registry import name_of
-from dsgd.training.settings.run_fields import read_algorithm
 
-CENTRALIZED = "centralized"  # a reference, and no rival: it needs no graph
 BASELINES = (
     "consensus",
     "adapt_then_combine",
@@ -26,7 +26,7 @@ BASELINES = (
     "exact_diffusion",
     "gradient_tracking",
     "momentum_tracking",
-    CENTRALIZED,
+    "centralized",
 )
 OURS = "ours"  # the name of the user's method if a baseline has that of its algorithm
 MOMENTUM, OF_ALGORITHM, OF_SGD = "momentum", "algorithm.momentum", "optimizer.momentum"
@@ -71,31 +71,28 @@ def methods_of(run: Run, baselines: Iterable[Any] | Mapping[str, Any], search: M
     if not isinstance(search, Mapping) or any(map(is_seed, search)):
         raise bad_value("search", search, "values by setting, without seeds, such as {'algorithm.beta': [0.3, 0.6]}")
     check_run(run)
-    own_grid = {}
-    for name, values in search.items():
-        name = {_momentum_setting(run): MOMENTUM, **dict.fromkeys(RATES, "lr")}.get(name, name)
-        own_grid[name] = checked_values(name, values)
-    shared_grid = {name: own_grid.pop(name) for name in ("lr", MOMENTUM) if name in own_grid}
+    own_grid = {name: _values_to_try(name, values) for name, values in search.items()}
+    shared_grid = {}
+    for name in own_grid.keys() & {*RATES, MOMENTUM}:
+        shared_grid["lr" if name in RATES else name] = own_grid.pop(name)
+    if _momentum_setting(run) in own_grid:
+        own_grid[MOMENTUM] = own_grid.pop(_momentum_setting(run))
 
     baselines = _by_name(baselines)
-    for baseline in baselines.values():
-        if not isinstance(baseline, Run):
-            read_algorithm(baseline, "baselines")  # a mistyped name is an error, and no unsupported baseline
-    name = _algorithm_name(run.algorithm)
-    if name in baselines:
-        name = OURS
-    if name in baselines:
-        raise bad_value("baselines", name, "another name, since your method has this one")
-    methods = {name: Method(run, _grid(run, shared_grid) | own_grid)}
+    ours = OURS if _algorithm_name(run.algorithm) in baselines else _algorithm_name(run.algorithm)
+    if ours in baselines:
+        raise bad_value("baselines", ours, "another name, since your method has this one")
+    methods = {ours: Method(run, _grid(run, shared_grid) | own_grid)}
 
     left_out = {}
-    for name, baseline in baselines.items():
+    for name, given in baselines.items():
+        baseline = part(ALGORITHMS, None, given, "baselines")  # an object, which inherits none of the run's parameters
         try:
-            other = baseline if isinstance(baseline, Run) else _with_algorithm(run, baseline)
-            _check_quietly(other)
-            methods[name] = Method(other, _grid(other, shared_grid))
+            other = _baseline_run(run, baseline)
         except UserError as error:
             left_out[name] = one_line(str(error))
+        else:
+            methods[name] = Method(other, _grid(other, shared_grid))
     check_rivals(methods, left_out)
     return Methods(methods, left_out)
 
@@ -125,13 +122,23 @@ def _algorithm_name(algorithm: Any) -> str:
     return algorithm if isinstance(algorithm, str) else name_of(algorithm)
 
 
-def _with_algorithm(run: Run, algorithm: Any) -> Run:
-    """Return the run with another algorithm. One that has a momentum gets none from SGD."""
-    plain = run
-    if isinstance(run.optimizer, Sgd):
-        plain = replace(run, optimizer=replace(run.optimizer, momentum=0.0, nesterov=False))
-    other = plain.with_settings(algorithm=algorithm)
-    return other if _momentum_setting(other) == OF_ALGORITHM else run.with_settings(algorithm=algorithm)
+def _values_to_try(name: str, given: Any) -> list[float]:
+    """Check the values of a searched setting. A single momentum fixes it."""
+    is_fixed = name == MOMENTUM and isinstance(given, list | tuple) and len(given) == 1
+    return [*given] if is_fixed else checked_values(name, given)
+
+
+def _baseline_run(run: Run, baseline: Run | Algorithm) -> Run:
+    """Return a baseline's checked run. An algorithm that refuses the momentum of SGD gets none."""
+    if isinstance(baseline, Run):
+        return _checked(baseline)
+    try:
+        return _checked(run.with_settings(algorithm=baseline))
+    except UserError:
+        if not isinstance(run.optimizer, Sgd):
+            raise
+    plain_sgd = replace(run.optimizer, momentum=0.0, nesterov=False)
+    return _checked(run.with_settings(algorithm=baseline, optimizer=plain_sgd))
 
 
 def _grid(run: Run, shared: Mapping[str, Sequence[float]]) -> dict[str, Sequence[float]]:
@@ -164,12 +171,13 @@ def _momentum_settings(run: Run, momentum: float | None) -> dict[str, Any]:
 
 def _takes_momentum(run: Run, momentum: float) -> bool:
     try:
-        _check_quietly(run.with_settings(**_momentum_settings(run, momentum)))
+        _checked(run.with_settings(**_momentum_settings(run, momentum)))
     except UserError:
         return False
     return True
 
 
-def _check_quietly(run: Run) -> None:
+def _checked(run: Run) -> Run:
     with filtered_warnings("ignore"):  # training repeats them
         check_run(run)
+    return run

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -11,17 +12,18 @@ from typing import Any
 
 import numpy as np
 
+from dsgd.algorithms import Centralized
 from dsgd.quantities import ERRORS
 from dsgd.reports.digits import printed_intervals
 from dsgd.reports.display import element
 from dsgd.reports.paper_table import PaperTable
-from dsgd.study.analysis.differences import BySeed, Difference, p_text, paired_differences
+from dsgd.statistics import sign_test_p
+from dsgd.study.analysis.differences import LEAST_P, BySeed, Difference, p_text, paired_differences
 from dsgd.study.analysis.histories import mean
 from dsgd.study.analysis.keys import RUN
 from dsgd.study.analysis.outcomes import Outcome, outcome
 from dsgd.study.analysis.results import Results
 from dsgd.study.analysis.tabulation import unit_of
-from dsgd.study.benchmark.methods import CENTRALIZED
 from dsgd.study.sweeps.tuned import Tuned
 
 BYTES = "bytes_sent"
@@ -33,7 +35,6 @@ UNBROKEN, NO_BREAK = (
     "\N{NO-BREAK SPACE}",
 )  # an interval or a p-value stays on its line
 WIDTH = 120  # characters of the printed answer's lines
-SIGN_TEST_FROM = 6  # seeds; so many equal differences have p < 0.05 in a sign test
 ROUNDING_POWER = 1.5  # a squared error that has shrunk by this power of the machine epsilon is mostly rounding
 
 
@@ -67,13 +68,13 @@ class Benchmark:
     @property
     def winner(self) -> str | None:
         """Return `name` or `rival`, whichever has the better score; None if the seeds do not decide it."""
-        return {1: self.name, -1: self.rival}.get(self._lead(self._scores[0], self.rival))
+        return {1: self.name, -1: self.rival}.get(self._lead(self.rival))
 
     @property
     def answer(self) -> str:
         """Return the verdict, in at most three sentences."""
         rival, best = self.rival, self._ranked[0]
-        described = "the best baseline that sends no more"
+        described = "the best baseline that sends at most 5 % more"
         if not self._sends_as_much(rival):
             described = f"the best baseline, which sends {self._traffic(rival)}"
         sentences = [self._comparison(rival, described, self._scores)]
@@ -100,10 +101,21 @@ class Benchmark:
         """
         if not measured:
             measured = (*(score.asked for score in self._scores), *filter(self.results._has, [BYTES]))
-        defaults: dict[str, Any] = {"rows": RUN, "percent": True, "bold": False, "against": {RUN: self.name}}
+        defaults: dict[str, Any] = {"rows": RUN, "percent": True, "bold": False}
+        if "target" not in options:  # its medians have no paired differences
+            defaults["against"] = {RUN: self.name}
         table = self.results.tabulate(*measured, **defaults | options)
         notes = [f"Left out {name}: {reason}" for name, reason in self.left_out.items()]
         return replace(table, notes=[*table.notes, *notes])
+
+    def with_metrics(self, *metrics: Any, **options: Any) -> Benchmark:
+        """Return the benchmark with more columns, which are measured from the saved weights of the reported runs.
+
+        Args:
+            metrics: The metrics, as for `Results.with_metrics`.
+            options: Its keywords.
+        """
+        return replace(self, results=self.results.with_metrics(*metrics, **options))
 
     def __str__(self) -> str:
         joined = UNBROKEN.sub(lambda number: number[0].replace(" ", NO_BREAK), self.answer)
@@ -123,7 +135,7 @@ class Benchmark:
     def _ranked(self) -> list[str]:
         """Return the baselines, the best in the tuning first. The reported seeds would favour a lucky one."""
         baselines = {key[RUN]: run for key, run in self.tuned.items() if key[RUN] != self.name}
-        rivals = [name for name, run in baselines.items() if run.algorithm != CENTRALIZED] or [*baselines]
+        rivals = [name for name, run in baselines.items() if not isinstance(run.scheme, Centralized)] or [*baselines]
         return sorted(rivals, key=lambda name: -self._tuning_scores[name])
 
     @cached_property
@@ -147,25 +159,41 @@ class Benchmark:
         others = [name for name in self._runs.values_of(RUN) if name != self.name]
         return paired_differences({name: (own, self._by_seed(score, name)) for name in others})[baseline]
 
-    def _lead(self, score: Outcome, baseline: str) -> int:
-        """Return 1 if your method is clearly better than a baseline, -1 if it is clearly worse, and else 0."""
-        own, other = ([*self._by_seed(score, name).values()] for name in (self.name, baseline))
-        difference = self._difference(score, baseline)
-        estimate, pairs = difference.interval.estimate, difference.interval.n
-        if estimate is None:  # no seed has both values
-            return (None not in own) - (None not in other)
+    def _lead(self, baseline: str) -> int:
+        """Return 1 if your method's score is clearly better than a baseline's, -1 if clearly worse, and else 0."""
+        score = self._scores[0]
         if self._are_at_optimum(score, baseline):
             return 0
+        difference = self._difference(score, baseline)
+        if difference.p is not None and not self._failures(baseline):
+            is_higher = (difference.interval.estimate or 0.0) > 0
+            return self.tuned._sign * (1 if is_higher else -1) * (difference.p < LEVEL)
 
-        if difference.p is None:
-            is_deterministic = len({*own}) == len({*other}) == 1
-            is_clear = is_deterministic or pairs >= SIGN_TEST_FROM
-        else:
-            is_clear = difference.p < LEVEL
-        lead = int(np.sign(estimate)) * self.tuned._sign
-        # The remaining runs of a method that failed on some seeds flatter it.
-        has_failed = None in (own if lead > 0 else other)
-        return lead if is_clear and not has_failed else 0
+        wins, losses = self._wins(baseline)
+        is_deterministic = all(len({*self._by_seed(score, name).values()}) == 1 for name in (self.name, baseline))
+        is_clear = is_deterministic or sign_test_p(wins, losses) < LEVEL
+        return int(np.sign(wins - losses)) * is_clear
+
+    def _wins(self, baseline: str) -> tuple[int, int]:
+        """Count the seeds on which your method is better, and those on which it is worse. A failed run is worst."""
+        own, other = (self._by_seed(self._scores[0], name) for name in (self.name, baseline))
+
+        def signed(value: float | None) -> float:
+            return -math.inf if value is None else self.tuned._sign * value
+
+        pairs = [(signed(own[seed]), signed(other[seed])) for seed in own]
+        return sum(first > second for first, second in pairs), sum(first < second for first, second in pairs)
+
+    def _failures(self, baseline: str) -> list[str]:
+        """Describe the seeds on which your method or a baseline has no score."""
+        score = self._scores[0]
+        verb = "misses the target" if score.target else "diverges"
+        clauses = []
+        for name in (self.name, baseline):
+            values = [*self._by_seed(score, name).values()]
+            if None in values:
+                clauses.append(f"{name} {verb} on {values.count(None)} of {len(values)} seeds")
+        return clauses
 
     def _are_at_optimum(self, score: Outcome, baseline: str) -> bool:
         """Return True if both methods' errors on a convex problem are rounding."""
@@ -180,10 +208,12 @@ class Benchmark:
         return True
 
     def _bytes(self, method: str) -> float:
-        """Return the mean bytes that a method sends per step, which a run that ended early has too."""
-        runs = self.results.select(run=method).values()
-        rows = [row for history in runs for row in history if row["step"] and row.get(BYTES) is not None]
-        return mean(row[BYTES] / row["step"] for row in rows) or 0.0
+        """Return the bytes that a method sends in a run of full length, also if its runs have ended early."""
+        steps = next(run.steps for key, run in self.tuned.items() if key[RUN] == method)
+        per_step = []
+        for rows in self.results.select(run=method).values():
+            per_step += [row[BYTES] / row["step"] for row in rows if row["step"] and row.get(BYTES) is not None][-1:]
+        return steps * (mean(per_step) or 0.0)
 
     def _sends_as_much(self, baseline: str) -> bool:
         return self._bytes(baseline) <= AS_MUCH * self._bytes(self.name)
@@ -194,17 +224,16 @@ class Benchmark:
 
     def _comparison(self, baseline: str, described: str, scores: Sequence[Outcome]) -> str:
         """Return the sentence that compares your method with one baseline."""
-        verb = {1: "beats", -1: "loses to", 0: "does not differ significantly from"}[self._lead(scores[0], baseline)]
+        verb = {1: "beats", -1: "loses to", 0: "does not differ significantly from"}[self._lead(baseline)]
         if self._are_at_optimum(scores[0], baseline):
             target = f"steps until {scores[0].column} <= 1e-8"
             clauses = [f"both reach the optimum up to rounding, so compare their speed with minimize={target!r}"]
+        elif clauses := self._failures(baseline):  # the mean of the remaining seeds would flatter a method
+            wins, losses = self._wins(baseline)
+            test = _p_in_words(sign_test_p(wins, losses))
+            clauses.append(f"{self.name} is better on {wins} and worse on {losses} (sign test, {test})")
         else:
             clauses = [*filter(None, (self._clause(score, baseline) for score in scores))]
-        failure = "misses the target" if scores[0].target else "diverges"
-        for name in (self.name, baseline):
-            values = [*self._by_seed(scores[0], name).values()]
-            if None in values:
-                clauses.append(f"{name} {failure} on {values.count(None)} of {len(values)} seeds")
         return f"{self.name} {verb} {baseline}, {described}: {', and '.join(clauses)}."
 
     def _clause(self, score: Outcome, baseline: str) -> str:
@@ -222,8 +251,11 @@ class Benchmark:
         change = f"{'higher' if estimate > 0 else 'lower'} by {amount}"
         if difference.p is None:
             return f"{subject} {change}"
-        p = p_text(difference.p)
-        test = f"p {p}" if p.startswith("<") else f"p = {p}"
+        test = _p_in_words(difference.p)
         if difference.p < LEVEL:
             return f"{subject} {change} ({test})"
         return f"{subject} {change} (not significant, {test})"
+
+
+def _p_in_words(p: float) -> str:
+    return f"p {p_text(p)}" if p < LEAST_P else f"p = {p_text(p)}"

@@ -88,7 +88,8 @@ def criterion_of(
     if not (asked := maximize or minimize):
         return Criterion(ACCURACY, HIGHER) if ACCURACY in columns and not by_loss else Criterion(LOSS, LOWER)
     if callable(asked):
-        return Criterion(getattr(asked, "__name__", "score"), sign, asked)
+        name = getattr(asked, "__name__", "")
+        return Criterion(name if name.isidentifier() else "score", sign, asked)
     if asked not in columns and not any(name.startswith("validation_") for name in columns):
         asked = asked.replace("validation_", "test_")  # tuning runs have the validation set as their test set
     if " until " in asked:

@@ -312,8 +312,7 @@ class TuningJob:
         if score := self.maximize or self.minimize:
             return with_exact_score(replace(run, **changes), score)
         # Tuning reads the first row and the last one of the mean model.
-        kind = TokenLoss if text_file_of(run.task) else Accuracy
-        metric = kind(every=run.steps, replicas=False, exact=(LOSS,))
+        metric = default_score_metric(run)(every=run.steps, replicas=False, exact=(LOSS,))
         return replace(run, **changes, twins=(), borrow_preconditioner=False, metrics=(metric,))
 
     def _data_of(self, run: Run) -> DataSource:
@@ -335,6 +334,11 @@ class TuningJob:
         lists = run.task.partition
         listed = isinstance(lists, IndexLists) and (lists.counts == "examples" or not isinstance(train, Rows))
         return HeldOutRows(run.task.data, size) if listed else HeldOut(run.task.data, size)
+
+
+def default_score_metric(run: Run) -> type[Accuracy | TokenLoss]:
+    """Return the metric that has the default score."""
+    return TokenLoss if text_file_of(run.task) else Accuracy
 
 
 def with_exact_score(run: Run, score: Compared) -> Run:

@@ -191,11 +191,13 @@ def test_tables_in_python(found):
 
 
 def test_final_values(found):
-    finals = {size: found.final(LOSS, batch_size=size) for size in SEEDS}
+    finals = {size: found.final_or(None, LOSS, batch_size=size) for size in SEEDS}
     assert_printed(" ".join(map(str, finals.values())), r"# \[#, #\]", student)
     for size, final in finals.items():
         assert final.mean == pytest.approx(student(size)[0])
-        assert found.select(batch_size=size).means(LOSS) == [final.mean]
+    assert str(finals[HOLED]).endswith("(20 of 22)")
+    with pytest.raises(ValueError, match="diverged"):
+        found.select(batch_size=HOLED).means(LOSS)
     assert [final.sample.unavailable for final in finals.values()] == [0, 2]
     assert finals[HOLED].values[Key(seed=DIVERGED)] is None
 
@@ -250,8 +252,9 @@ def test_the_parts_of_a_studys_report_use_the_bootstrap(found, drawings):
     rows = found.summary("Loss", "batch_size", [LOSS]).rows
     found.curves("Loss", "batch_size", LOSS)
     for size, row, bars in zip(SEEDS, rows, drawings[0].axes[0].containers, strict=True):
-        assert row[1] == found.final(LOSS, batch_size=size).sample.cell(3)
-        numbers = [*map(float, re.findall(r"[\d.]+", row[1]))]
+        cell = found.final_or(None, LOSS, batch_size=size).sample.cell(3)
+        assert row[1] == cell + " (20 of 22)" * (size == HOLED)
+        numbers = [*map(float, re.findall(r"[\d.]+", cell))]
         assert numbers == pytest.approx(bootstrap(size), rel=0.03)  # other resamples
         line, _, (segments,) = bars
         assert [line.get_ydata()[-1], *segments.get_segments()[-1][:, 1]] == pytest.approx(numbers, abs=1e-3)
@@ -272,7 +275,7 @@ def without_loss(folder, copy, steps):
 def test_all_tables_take_a_columns_last_measurement(folder, tmp_path):
     copy = without_loss(folder, tmp_path / "copy", STEPS[-1:])
     expected = pytest.approx(np.mean([*usable(HOLED), loss(HOLED, MISSING, STEPS[-2])]))
-    assert dsgd.load_runs(copy).final(LOSS, batch_size=HOLED).mean == expected
+    assert dsgd.load_runs(copy).final_or(None, LOSS, batch_size=HOLED).mean == expected
     assert summary_of(copy)["table"][-1]["metrics"][LOSS]["mean"] == expected
 
 

@@ -58,8 +58,7 @@ def test_all_readers_agree_and_say_what_they_leave_out(said):
     request = seeds("finished", "stopped early", "diverged", "damaged", "interrupted", "not started")
     with pytest.warns(UserWarning, match=r"3 of 6 runs: 1 damaged .*metrics.jsonl.* 2 waiting"):
         found = dsgd.load_runs(OUT)
-    with pytest.warns(UserWarning, match="1 of 3 runs diverged"):
-        assert found.final(LOSS).mean == summary_of(OUT)["table"][0]["metrics"][LOSS]["mean"] == 1.5
+    assert found.final_or(None, LOSS).mean == summary_of(OUT)["table"][0]["metrics"][LOSS]["mean"] == 1.5
     assert (found.final("diverged").available, found.final_or(3, LOSS).mean) == ([1], 2)
     for command in ("table", "show", "compare", "runs"):
         text = said(command, OUT)

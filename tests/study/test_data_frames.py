@@ -33,6 +33,12 @@ def test_a_frame_has_a_row_per_run_and_step():
     assert Results({}).to_dataframe().empty
 
 
+def test_the_table_of_final_values_has_the_measured_seconds(tmp_path):
+    pytest.importorskip("pandas")
+    results = dsgd.sweep(model="linear", n=2, steps=1, seed=[0, 1], out=tmp_path)
+    assert results.table()["training_seconds"].tolist() == [results.result(seed=seed).seconds for seed in (0, 1)]
+
+
 def test_the_frame_of_a_result_has_its_history(result):
     pytest.importorskip("pandas")
     scalars = [{name: value for name, value in row.items() if not isinstance(value, list)} for row in result.history]

@@ -71,10 +71,15 @@ def test_parts_with_other_settings_can_be_plotted_over_one():
     assert panel(Results(histories), "loss", "lr").series[0].y == [1.0]
 
 
-@pytest.mark.parametrize("names", [("lss",), ("loss", "sped"), ("only_numbers",)])
+@pytest.mark.parametrize("names", [("lss",), ("loss", "sped")])
 def test_an_unknown_column_names_those_that_there_are(found, names):
     with pytest.raises(InputError, match="expected one of bytes_sent, loss"):
         panel(found, *names)
+
+
+def test_a_column_of_texts_has_no_curve(found):
+    with pytest.raises(InputError, match="'only_numbers', which holds texts"):
+        panel(found, "only_numbers")
 
 
 def test_a_table_has_a_row_for_each_setting(found):

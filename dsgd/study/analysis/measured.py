@@ -78,7 +78,12 @@ class Measured:
         return median(self.available) if self.available else None
 
     def reduce(self, setting: str, of: Callable[[Sequence[float]], float] = fmean) -> Measured:
-        """Reduce the available values over a setting such as the step, by default to their mean; None without any."""
+        """Reduce the available values over a setting, within each seed. A seed without any gets None.
+
+        Args:
+            setting: A swept setting, or the step.
+            of: Reduces the values, by default to their mean.
+        """
         lines = {key: [y for y in line.values() if y is not None] for key, line in self._along(setting).items()}
         return Measured({key: of(values) if values else None for key, values in lines.items()})
 

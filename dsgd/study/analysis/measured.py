@@ -78,7 +78,7 @@ class Measured:
         return median(self.available) if self.available else None
 
     def reduce(self, setting: str, of: Callable[[Sequence[float]], float] = fmean) -> Measured:
-        """Reduce the available values over a setting, within each seed. A seed without any gets None.
+        """Return the available values reduced over a setting, within each seed. A seed without any gets None.
 
         Args:
             setting: A swept setting, or the step.

@@ -151,3 +151,14 @@ def test_a_warm_start_equals_the_model_of_a_run_with_frozen_and_local_parameters
     (tmp_path / "first/ensemble.safetensors").unlink()
     assert second.history[0][LOSS] == pytest.approx(first.history[-1][LOSS], rel=1e-4)
     assert loss_of(second.model()) == pytest.approx(second.history[-1][LOSS], rel=1e-4)
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore:.*at an end of those tried")
+def test_a_benchmark_on_the_gpu_has_the_numbers_of_the_cpu(tmp_path):
+    run = dsgd.Run(task={"name": "least_squares", "zeta": 1}, algorithm="exact_diffusion", n=4, steps=10, lr=0.2)
+    options = {"baselines": ["consensus"], "search": {"momentum": [0, 0.3]}, "widen": 0, "seeds": 3}
+    found = dsgd.benchmark(run, out=tmp_path / "gpu", backend={"name": "local", "device": "cuda"}, **options)
+    with outside_gpu():
+        expected = dsgd.benchmark(run, out=tmp_path / "cpu", backend={"name": "local", "device": "cpu"}, **options)
+    assert str(found) == str(expected)

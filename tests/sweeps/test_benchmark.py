@@ -150,6 +150,7 @@ def test_a_longer_baseline_sends_more():
         ({"baselines": []}, "baselines: got none"),
         ({"baselines": [CONVEX]}, r"baselines: .*dsgd.named"),
         ({"maximize": "best.test_accuracy"}, "keep_best: got none"),
+        ({"search": {"momentum": [0.5, 9]}}, "momentum: got .* below 1"),
         ({"seeds": 1}, "seeds: got 1"),
         ({"seeds": [1, 2]}, "seeds: got"),
         ({"search": ["algorithm.beta"]}, "search: got"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
+from numbers import Real
 from typing import Any
 
 from dsgd.algorithms import ALGORITHMS, Algorithm
@@ -125,7 +126,10 @@ def _algorithm_name(algorithm: Any) -> str:
 def _values_to_try(name: str, given: Any) -> list[float]:
     """Check the values of a searched setting. A single momentum fixes it."""
     is_fixed = name == MOMENTUM and isinstance(given, list | tuple) and len(given) == 1
-    return [*given] if is_fixed else checked_values(name, given)
+    values = [*given] if is_fixed else checked_values(name, given)
+    if name == MOMENTUM and not all(isinstance(value, Real) and 0 <= float(value) < 1 for value in values):
+        raise bad_value(name, given, "numbers from 0 to below 1")
+    return values
 
 
 def _baseline_run(run: Run, baseline: Run | Algorithm) -> Run:

@@ -30,10 +30,8 @@ BYTES = "bytes_sent"
 AVERAGED, REPLICAS = "_mean_model", "_replicas_mean"
 AS_MUCH = 1.05  # a baseline that sends up to this multiple of the user's bytes sends as much
 LEVEL = 0.05
-UNBROKEN, NO_BREAK = (
-    re.compile(r"\S+ \[.*?\]|p [=<] "),
-    "\N{NO-BREAK SPACE}",
-)  # an interval or a p-value stays on its line
+UNBROKEN = re.compile(r"\S+ \[.*?\]|p [=<] ")  # an interval or a p-value stays on its line
+NO_BREAK = "\N{NO-BREAK SPACE}"
 WIDTH = 120  # characters of the printed answer's lines
 ROUNDING_POWER = 1.5  # a squared error that has shrunk by this power of the machine epsilon is mostly rounding
 

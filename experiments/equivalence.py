@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from statistics import median
 from typing import Literal
 
 from dsgd.data import ByLabel, Cifar10, DataSource, Digits, Partition, Shards
@@ -221,7 +222,7 @@ def _findings(smooth: Results, paths: Results, draws: Results) -> Iterator[Claim
     """What is left at the runs' own spread, the mean over a seed's graphs; then how the mean model's path parts."""
     criterion = "|G_D − G_A| / |G_A − g| at s = 1 is at most 1: nearer to AD-SAM's gradient than that is to SGD's"
     for runs in smooth.groups("rate").values():
-        name = f"s = 1, lr {runs.final('lr').median:g}"
+        name = f"s = 1, lr {median(runs.final('lr').available):g}"
         yield at_most(name, runs.final("equivalence_ratio"), 1.0, criterion)
     isotropic = smooth.final("equivalence_isotropic_residual").over(smooth.final("equivalence_drift"))
     criterion = "|G_D − G_iso| / |G_D − g| at s = 1 is in [0.95, 1.05]: nothing is explained"

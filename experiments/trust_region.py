@@ -37,7 +37,7 @@ from dsgd.metrics import Consensus, Gauges, Perplexity
 from dsgd.models import Model, NeuralLm, Transformer
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import History, Sample, seeds_of
+from dsgd.study.analysis.histories import History, Sample, mean, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats
@@ -250,7 +250,7 @@ def _table(found: Results) -> Table:
     for (method,), runs in found.groups("method").items():
         base = RING_ADAM if method in RING else ADAM
         less = [_less(found, name, method, base).cell(3) if method != base else None for name in (PPL, ZERO_SHOT)]
-        gauges = [runs.course(name).mean for name in (D, "gauge_length")]
+        gauges = [mean(runs.course(name).available) for name in (D, "gauge_length")]
         rows.append((method, *runs.means(PPL, ZERO_SHOT), *less, *runs.means(*OF_OTHERS), *gauges))
     columns = ("method", "in domain", "zero-shot", "in domain less Adam's", "zero-shot less Adam's", *OTHERS)
     caption = (

@@ -27,6 +27,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from math import log2
+from statistics import median
 
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
@@ -311,7 +312,8 @@ def _answer(settings: Settings, cases: Results, judged: Mapping[str, Judged]) ->
     )
     doubts = (XI, ISOTROPIC, ENTROPY, DEEP_DOUBT)
     errors, shifted = (aurocs.format(*means(what, *doubts)) for what in ("errors", "shifted"))
-    octaves = [(lr, _octaves(runs).median) for (lr,), runs in cases.groups("lr").items()]
+    by_rate = {lr: _octaves(runs).available for (lr,), runs in cases.groups("lr").items()}
+    octaves = [(lr, median(values) if values else None) for lr, values in by_rate.items()]
     best = [f"{'an unmeasured factor' if at is None else f'{2**at:.3g}'} at lr {lr:g}" for lr, at in octaves]
     last = f"lr {settings.rates[-1].lr:g}"
     order = WORDS[judged[f"errors: {ORDERINGS[0][0]}, {last}"].verdict]

@@ -213,7 +213,7 @@ def test_after_an_edit_only_that_method_trains_again(tmp_path, own_parts):
     [
         {"minimize": "steps until suboptimality <= 0.1"},
         {"minimize": lambda rows: rows[-1][DISTANCE]},
-        {"backend": {"name": "processes", "workers": 2}},
+        {"backend": {"name": "processes", "actors": 2}},
     ],
 )
 def test_other_scores_and_backends_give_a_verdict(score, tmp_path):

@@ -43,7 +43,7 @@ NOT_RUN = {
 }
 ELSEWHERE = {
     r'(?s).*model="model\.py': "needs the guide's files and runs: tests/cli/test_reopening.py",
-    r"(?s)# leaky|.*from leaky |labels = .*Leaky|methods = dsgd.named\(ours=run,": "tests/docs/test_your_algorithm.py",
+    r"(?s)# leaky|.*from leaky |found = found\.|methods = dsgd.named\(ours=run,": "tests/docs/test_your_algorithm.py",
     r"# \w+\.py\n": "a file of docs/guides/extending.md: tests/docs/test_extending.py",
     r"(?s).*import track\b": "needs a tracker: tests/docs/test_extending.py",
 }
@@ -95,7 +95,9 @@ def shortened(line):
     line = re.sub(r"(?<= )steps=\d+", "steps=6 measure_every=6", line)
     line = re.sub(r"(?<= )seconds=20\b", "seconds=3", line)
     line = re.sub(r"(?<= )seconds=2\b", "seconds=1", line)
-    if "runs/both" not in line:  # a later command selects one of its seeds
+    if "runs/graphs" in line:  # a later command pairs its seeds
+        line = line.replace("seed=0,1,2", "seed=0,1")
+    elif "runs/both" not in line:  # a later command selects one of its seeds
         line = re.sub(r"(?<= )(seed=\d+),\S*", r"\1", line)
     line = re.sub(r"(?<= )(lr=[\d.]+,[\d.]+)\S*", r"\1", line)
     line = re.sub(r"(?<=\.)warmup=\d+", "warmup=2", line)

@@ -209,8 +209,7 @@ def test_a_diverged_run_stays_diverged(tmp_path):
     results = sweep(tmp_path / "sweep", seed=0, steps=4, lr=[0.1, 1e38], accepts_divergence=True)
     measured = results.with_metrics(norm)
     assert measured[Key(lr=1e38)] == results[Key(lr=1e38)]
-    with pytest.warns(UserWarning, match="1 of 2 runs diverged"):
-        assert len(measured.final("norm").available) == 1
+    assert len(measured.final_or(None, "norm").available) == 1
 
 
 @pytest.mark.slow

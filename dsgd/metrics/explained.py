@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar
 
 import numpy as np
 
+from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.rng import generator
 from dsgd.errors import check_least, check_most
 from dsgd.metrics.consensus import equal_up_to_rounding
@@ -66,6 +67,7 @@ class Explained:
     - `smooth`: True or False says if the loss is C^4. By default it is, if the model says so or one pass has no kinks.
     - `shrink_at`: a measured step that also gets `shrunk_1`, `shrunk_2`, `shrunk_4` and `shrunk_16`: the fraction
       explained on the common loss, with the deviations divided by that number
+    - `only_at`: measure after these steps alone, in place of `every` and the end
     """
 
     by_workers: ClassVar[bool] = True
@@ -76,9 +78,10 @@ class Explained:
     every: int | None = 0
     smooth: bool | None = None
     shrink_at: int | None = None
+    only_at: tuple[int, ...] = field(default=(), kw_only=True, metadata={FIRST_VALUE: ()})
 
     def __post_init__(self) -> None:
-        check_every(self.every)
+        check_every(self.every, self.only_at)
         check_least(self, examples=1, draws=3)
         check_most(self, draws=100_000)
         if self.shrink_at is not None:

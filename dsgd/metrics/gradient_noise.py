@@ -25,6 +25,7 @@ class GradientNoise:
     - `every`: steps between measurements (0: only at the end; None: the run's `measure_every`)
     - `twin`: measure only this twin, in float32 if the run is. If the module gives no gradient of a single example,
       the column `gradient_variance_missing` then has the reason, and the run goes on.
+    - `only_at`: measure after these steps alone, in place of `every` and the end
     """
 
     by_workers: ClassVar[bool] = True
@@ -32,9 +33,10 @@ class GradientNoise:
     examples: int = 1000
     every: int | None = 0
     twin: str = field(default="", kw_only=True, metadata={FIRST_VALUE: ""})
+    only_at: tuple[int, ...] = field(default=(), kw_only=True, metadata={FIRST_VALUE: ()})
 
     def __post_init__(self) -> None:
-        check_every(self.every)
+        check_every(self.every, self.only_at)
         check_least(self, examples=1)
 
     def __call__(self, snapshot: Snapshot) -> Values:

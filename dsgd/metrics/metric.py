@@ -319,6 +319,13 @@ class MetricTraits:
     of_stack: Callable[[StackSnapshot], list[Values]] | None = None
 
 
-def check_every(every: int | None) -> None:
+def listed_steps(metric: object) -> tuple[int, ...]:
+    """Return the steps of a metric's `only_at`; none if it is measured at intervals and at the end."""
+    return getattr(metric, "only_at", ())  # each step asks for this, so it is not read with all of `MetricTraits`
+
+
+def check_every(every: int | None, only_at: Sequence[int] = ()) -> None:
+    if min(only_at, default=0) < 0:
+        raise bad_value("only_at", list(only_at), "steps of at least 0")
     if every is not None and every < 0:
         raise bad_value("every", every, "at least 0 steps (0: at the end only)")

@@ -42,17 +42,23 @@ def equivalence(
             metavar="fixed|scaled|sqrt", help="Keep the learning rate, or scale it with the batch size or its root."
         ),
     ] = "fixed",
-    points: Annotated[int, typer.Option(help="Number of evaluations of gradients and sharpness.")] = 4,
+    points: Annotated[
+        int | None,
+        typer.Option(
+            help="Gradient comparisons per run: 2, or 4 with --batches. 0 compares only the final models."
+        ),
+    ] = None,
     examples: Annotated[int, typer.Option(help="Training examples for gradients and sharpness.")] = 256,
     orders: Annotated[
-        bool, typer.Option("--orders", help="Also measure the theorem's orders, with a hundred times the gradients.")
+        bool, typer.Option("--orders", help="Also test the theorem's limit and orders, with far more gradients.")
     ] = False,
     borrow_preconditioner: Annotated[
         bool, typer.Option("--borrow-preconditioner", help="Let the twins divide by the replicas' second moments.")
     ] = False,
-    no_baseline: Annotated[
-        bool, typer.Option("--no-baseline", help="Do not train the centralized SAM baseline, spectral_sam.")
-    ] = False,
+    baseline: Annotated[
+        bool | None,
+        typer.Option("--baseline/--no-baseline", help="Train the SAM baseline spectral_sam; by default on IID data."),
+    ] = None,
     lr_factors: Annotated[
         str,
         typer.Option(
@@ -89,6 +95,7 @@ def equivalence(
     refuse_program(arguments or ())
     settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
     options: dict[str, Any] = {"seeds": seeds, "points": points, "examples": examples, "out": out, "batches": batches}
-    options |= {"rate": rate, "lr_factors": lr_factors, "orders": orders, "no_baseline": no_baseline}
+    options |= {"rate": rate, "lr_factors": lr_factors, "orders": orders, "baseline": baseline is True}
+    options |= {"no_baseline": baseline is False}
     options |= {"borrow_preconditioner": borrow_preconditioner, "track": track or []}
     answer(settings, options, workers, storage, dry_run, as_json)

@@ -85,12 +85,13 @@ def job_of(settings: TypedSettings, points: Sequence[Point], options: dict[str, 
         values = {name: one for name, one in settings.sweep.values(choice).items() if not isinstance(one, list | dict)}
         runs[Key(**choice | values)] = point.config.run
     factors = None if options["lr_factors"].lower() == "none" else options["lr_factors"]
+    baseline = options["baseline"] if options["baseline"] or options["no_baseline"] else None
     return EquivalenceJob.of(
         runs,
         batches=_numbers("batches", options["batches"], int, "totals such as 512,2048,8192"),
         lr_factors=_numbers("lr_factors", factors, float, "numbers such as 0.5,1,2, or none"),
         rate="scaled" if options["rate"] == "linear" else options["rate"],  # as lr_scaling names it
-        baseline=not options["no_baseline"],
+        baseline=baseline,
         **{name: options[name] for name in ("seeds", "points", "examples", "orders", "borrow_preconditioner")},
     )
 

@@ -22,6 +22,7 @@ from dsgd.gradients.covariance import Isotropic, Replicas
 from dsgd.training import modifiers
 from dsgd.training.recipe.optimizers import AdamW, Optimizer, Sgd
 from dsgd.training.run import Run
+from dsgd.training.validation.fit import sampler_of
 from topologies import Static, Topology
 
 ORDERS = (Consensus, AdaptThenCombine, CombineThenAdapt)
@@ -76,6 +77,12 @@ def steps_by_plain_sgd(run: Run) -> bool:
     is_sgd = run.optimizer_traits.linear and not run.optimizer_traits.momentum
     has_plain_gradients = type(run.gradient) is Plain and not run.gradient_noise
     return type(run.scheme) in ORDERS and is_sgd and has_plain_gradients and not modifiers.active(run)
+
+
+def draws_from_one_pool(run: Run) -> bool:
+    """True if a step's total batch is drawn from all training examples without replacement."""
+    sampler = sampler_of(run, run.task.data.load())
+    return sampler.shards is None and sampler.weights is None
 
 
 def rival_name(run: Run) -> str:

@@ -80,12 +80,16 @@ def why_no_baseline(run: RunSpec) -> str:
     return ""
 
 
+def is_sharded(run: RunSpec) -> bool:
+    """Return True if the replicas have data of their own, which the baseline pools."""
+    return run.task.data.load().train.owners is not None or not isinstance(run.task.partition, Iid)
+
+
 def bands_of(run: RunSpec) -> Bands:
     """Return the bands of the run's gossip step. Raise KnobError if there are none, and warn of non-IID data."""
     check_graph_and_batches(run)
-    sharded = run.task.data.load().train.owners is not None or not isinstance(run.task.partition, Iid)
     # Beside the twin, the metric `explained` measures what the shards add. `dsgd equivalence` reports it with a note.
-    if sharded and (is_baseline(run) or not any(isinstance(metric, Explained) for metric in run.metrics)):
+    if is_sharded(run) and (is_baseline(run) or not any(isinstance(metric, Explained) for metric in run.metrics)):
         warnings.warn(
             "task.partition: spectral_sam pools the shards, so it predicts D-SGD on IID data; on non-IID shards D-SGD "
             "can end sharper than centralized SGD while this baseline ends flatter",

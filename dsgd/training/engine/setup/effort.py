@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from dsgd.algorithms import Centralized
 from dsgd.metrics import Accuracy, Curvature, Equivalence, Explained, Metric, StabilityEdge
 from dsgd.metrics.allowance import Allowance
+from dsgd.metrics.metric import listed_steps
 from dsgd.training.clock.work import FORWARD, gradients_a_step
 from dsgd.training.settings.length import LIGHT
 from dsgd.training.settings.twins import gradient_of, is_fair
@@ -74,6 +75,8 @@ def forward_multiplications(module: nn.Module, data: DataSet) -> int:
 
 def evaluations_of(metric: Metric, run: Run) -> int:
     """Count the evaluations of a metric in a run."""
+    if steps := listed_steps(metric):
+        return sum(step <= run.steps for step in steps)
     every = run.measure_every if metric.every is None else metric.every
     return 1 + math.ceil(run.steps / every) if every else 1
 

@@ -44,9 +44,7 @@ def equivalence(
     ] = "fixed",
     points: Annotated[
         int | None,
-        typer.Option(
-            help="Gradient comparisons per run: 2, or 4 with --batches. 0 compares only the final models."
-        ),
+        typer.Option(help="Gradient comparisons per run: 2, or 4 with --batches. 0 compares only the final models."),
     ] = None,
     examples: Annotated[int, typer.Option(help="Training examples for gradients and sharpness.")] = 256,
     orders: Annotated[

@@ -25,8 +25,9 @@ from dsgd.recording.stored.opening import open_run
 from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.found import Found, in_text
+from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.measure import EquivalenceJob, estimate
+from dsgd.study.equivalence.screen import in_text
 from dsgd.study.sweeps.jobs import check_job, execute
 from dsgd.training.provenance import fingerprint
 from dsgd.training.provenance.plugins import named

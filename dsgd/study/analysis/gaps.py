@@ -31,7 +31,7 @@ def gaps_of(keys: Iterable[Key], recorded: Mapping[Key, tuple[Path, Run | None]]
         topology = (run or partial_run(folder, ["topology"])).topology
         gap = next((gap for other, gap in known if other == topology), None)
         if gap is None:
-            gap = _rounded(_gap(topology))
+            gap = gap_of(topology)
             while gap in gaps.values():
                 gap = math.nextafter(gap, math.inf)
             known.append((topology, gap))
@@ -45,10 +45,11 @@ def _rounded(gap: float) -> float:
     return round(gap, DIGITS)
 
 
-def _gap(topology: Schedule) -> float:
+def gap_of(topology: Schedule) -> float:
+    """Return a topology's gap per step. Raise InputError if it is unknown."""
     if topology.period == 1:
-        return spectral_gap(topology(0).sparse())
+        return _rounded(spectral_gap(topology(0).sparse()))
     kept: float | None = schedule_facts(topology)["spread_kept"]  # of the squared consensus distance
     if kept is None:
         raise InputError("got 'spectral_gap' for a time-varying topology whose rate is unknown; expected a setting")
-    return 1 - float(kept**0.5)
+    return _rounded(1 - float(kept**0.5))

@@ -1,95 +1,67 @@
-"""Put the findings into at most four short sentences: test result, sharpness, SAM, the best rival, and what is open.
+"""Put the findings into a few short sentences: sharpness, SAM, failures, trends, the test result, and what is open.
 
-Each topic offers clauses from the most detailed to the briefest, and the first one that fits is used. Every difference
-is D-SGD's value minus the other model's. With several batch sizes, the answer begins with those of `batch_scaling`.
-Findings for which the four sentences have no room become notes.
+Each topic offers wordings from the most detailed to the briefest, and the first one that fits is used. Findings for
+which the answer has no room become its first notes.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
-from functools import partial
 
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.batch_scaling import no_exponent, scaling_topics
-from dsgd.study.equivalence.clauses import (
-    IN_THE_TABLE,
-    first_short,
-    grouped,
-    is_short,
-    joined,
-    listed,
-    numbered,
-    outcomes,
-    where,
-)
+from dsgd.study.equivalence.clauses import Where, counted, first_short, listed, named, numbered, outcomes
 from dsgd.study.equivalence.comparison import (
     ACCURACY_MARGIN,
     BETTER,
-    BOTH_FAILED,
-    DSGD_FAILED,
+    DIFFERS,
     FAILURES,
+    FALLS_SHORT,
     LOSS_MARGIN,
     MATCHES,
-    MISSES,
+    NO_DIFFERENCE,
+    OVERSHOOTS,
     RATIO,
     SHARE,
-    SHARPNESS_MARGIN,
+    TWIN_FAILED,
     TWIN_RATIO,
     best_rival,
     by_accuracy,
     diverged_seeds,
-    failed_seeds,
-    failures,
     is_centralized,
     is_heterogeneous,
     is_mistuned,
     measure_of,
     outcome_against,
-    sam_outcome,
     same_rate_outcome,
-    who_failed,
+    twin_test_result,
 )
-from dsgd.study.equivalence.final_models import reference_of
-from dsgd.study.equivalence.findings import (
-    DSGD,
-    NOTHING,
-    SAME_RATE,
-    SOME,
-    Arm,
-    change_of,
-    excludes,
-    value_of,
-)
+from dsgd.study.equivalence.final_models import peers_of, reference_of, untrained_seeds
+from dsgd.study.equivalence.findings import DSGD, NOTHING, SAME_RATE, Arm, excludes, value_of
 from dsgd.study.equivalence.power import most_feasible
 from dsgd.study.equivalence.tables import (
+    common_name,
     common_reference,
-    has_batches,
+    difference,
     has_separate_twin,
     hundredths,
+    model_in_words,
     percent,
     scale_of,
+    spanned,
 )
+from dsgd.study.equivalence.trend_answer import claim_topic, ratio_topic, regulariser_topics
+from dsgd.study.equivalence.trends import places_of, trends_of
 
-QUESTION = "Is D-SGD more accurate or flatter than centralized training, and does SAM explain the difference?"
-BATCH_QUESTION = "Does D-SGD's sharpness regulariser decrease as the total batch size grows?"
-MOST_SENTENCES = 4
+MOST_SENTENCES = 9
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
 NO_STABLE_RIVAL = "some centralized runs diverged at each other learning rate"
 MULTIPLES = {0.5: "half", 2.0: "twice"}
-FLATNESS = {
-    "flatter": "flatter",
-    "sharper": "sharper",
-    "equal": "about equally sharp",
-    "unclear": "of undecided flatness",
-    "unknown": "of unknown sharpness",
-}
-SAM_VERBS = {MATCHES: MATCHES, MISSES: MISSES, "unclear": "may match"}
 
-Place = Callable[[Sequence[Arm]], str]  # names some of the arms
+Some = Callable[[Sequence[Arm]], str]  # says something of some arms
 
 
 def answer_of(arms: Sequence[Arm]) -> str:
@@ -102,149 +74,249 @@ def further_findings(arms: Sequence[Arm]) -> list[str]:
     return _sentences(arms)[MOST_SENTENCES:]
 
 
-def _sentences(arms: Sequence[Arm]) -> list[str]:
-    trained = [arm for arm in arms if arm.seeds]
-    if not trained:
-        return ["No answer: the runs diverged.", "Lower the learning rate."]
-    topics = _of_one(arms[0]) if len(arms) == 1 else _of_several(trained, arms)
-    sentences = [first_short(clauses) for clauses in topics if clauses]
-    return [f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences]
-
-
-def _of_one(arm: Arm) -> list[list[str]]:
-    test_result, sharpness, sam = _test_result(arm), _sharpness(arm), _sam(arm)
-    rival, limits = _rival(arm), _limits([arm])
-    if not (rival and limits):
-        return [test_result, sharpness, sam, rival, limits]
-    # For at most four sentences, SAM shares one with the sharpness, or else with the rival.
-    if any(map(is_short, joined(sharpness, sam))):
-        return [test_result, joined(sharpness, sam), rival, limits]
-    return [test_result, sharpness, joined(sam, rival), limits]
-
-
-def _of_several(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[list[str]]:
-    """Return the topics, the most important first. With batch sizes, the short table has the test results."""
-    if any(value_of(arm, "power").n for arm in arms):
-        topics = [*scaling_topics(arms), _failures(trained, arms)]
-    elif has_batches(arms):
-        topics = [no_exponent(arms), _sharpnesses(trained, arms), _failures(trained, arms)]
-    else:
-        topics = [_test_results(trained, arms), _sharpnesses(trained, arms)]
-    return [*topics, _sam_shares(trained, arms), _limits(arms), _rivals(trained, arms)]
-
-
 def sentences_of(answer: str) -> list[str]:
     """Split an answer into its sentences."""
-    return re.split(r"(?<=\.) (?=[A-Z])", answer)
+    return re.split(r"(?<=\.)(?<! al\.) ", answer)
+
+
+def _sentences(arms: Sequence[Arm]) -> list[str]:
+    if not any(arm.seeds for arm in arms):
+        return ["No answer: the runs diverged.", "Lower the learning rate."]
+    topics = [_sharpness(arms), _control(arms), _sam(arms), _failures(arms), _twin_test_results(arms)]
+    later = []
+    for index, trends in enumerate(trends_of(arms).values()):
+        regularisers = regulariser_topics(trends, common_name(arms))
+        ratio = ratio_topic(trends, common_name(arms), names_range=not regularisers)
+        if index == 0:
+            topics += [*regularisers, ratio, claim_topic(trends)]
+        else:
+            later += [*regularisers, ratio]
+    if len(arms) == 1:
+        topics += [_gradient(arms[0]), _test_result(arms[0]), _rival(arms[0]), _limits(arms)]
+    else:
+        topics += [_test_results(arms), *later, _limits(arms), _heterogeneity(arms), _rivals(arms)]
+
+    sentences = []
+    for sentence in (first_short(wordings) for wordings in topics if wordings):
+        keeps_case = any(sentence.startswith((f"{arm.name} ", f"{arm.name}'")) for arm in arms)
+        sentences.append(f"{sentence}." if keeps_case else f"{sentence[0].upper()}{sentence[1:]}.")
+    return sentences
+
+
+def _outcomes(arms: Sequence[Arm], phrase: Callable[[Arm], str], value: Some, subject: str = "") -> list[str]:
+    """Return the wordings of `outcomes` for the arms that have finished a seed."""
+    places = places_of(arms)
+    trained = [(place, arm) for place, arm in zip(places, arms, strict=True) if arm.seeds]
+    return outcomes(trained, places, phrase, value, subject)
+
+
+def _where(arms: Sequence[Arm], locate: Where) -> Some:
+    places = places_of(arms)
+    by_arm = dict(zip(map(id, arms), places, strict=True))
+    return lambda some: locate([by_arm[id(arm)] for arm in some], places)
+
+
+def _sharpness(arms: Sequence[Arm]) -> list[str]:
+    name = common_name(arms)
+    subject = f"{name} ends "
+    undecided = f"it is undecided whether {name} ends flatter or sharper"
+    has_decided = any(arm.flatness in ("flatter", "sharper", "equal") for arm in arms)
+    phrases = {
+        "flatter": f"{subject}flatter",
+        "sharper": f"{subject}sharper",
+        "equal": f"{subject}about as sharp",
+        "unclear": "the sharpness is undecided" if has_decided else undecided,
+        "unknown": f"{name}'s sharpness could not be judged",
+    }
+
+    def ratios(some: Sequence[Arm]) -> str:
+        text = spanned([value_of(arm, RATIO) for arm in some], hundredths)
+        if not text or (has_decided and some[0].flatness == "unclear"):
+            return ""
+        return f"{text} times as sharp"
+
+    clauses = _outcomes(arms, lambda arm: phrases[arm.flatness], ratios, subject)
+    return [f"compared with {common_reference(arms)}{scale_of(arms)}, {clause}" for clause in clauses]
+
+
+def _control(arms: Sequence[Arm]) -> list[str]:
+    """Give a single arm's ratio to the fair twin, if the sentence before was about another model."""
+    arm, ratio = arms[0], value_of(arms[0], TWIN_RATIO)
+    if len(arms) > 1 or not (has_separate_twin(arm) and ratio.n):
+        return []
+    return [f"compared with its fair twin (the same steps, exact averaging), it is {hundredths(ratio)} times as sharp"]
+
+
+def _sam(arms: Sequence[Arm]) -> list[str]:
+    """Say how much the SAM twin reproduces of the difference in log sharpness between D-SGD and the fair twin."""
+    name, subject = common_name(arms), "the SAM twin "
+    origin = " from the fair twin" if any(map(has_separate_twin, arms)) else ""
+    change = f"{name}'s change in sharpness{origin}"
+    phrases = {
+        MATCHES: f"{subject}matches {change}",
+        OVERSHOOTS: f"{subject}overshoots {change}",
+        FALLS_SHORT: f"{subject}falls short of {change}",
+        DIFFERS: f"{subject}does not match {name}'s sharpness",
+        TWIN_FAILED: f"{subject}does not match {name}, since it failed in most seeds",
+        "unclear": f"it is undecided whether the SAM twin matches {name}",
+        NO_DIFFERENCE: f"there is no clear difference{origin} for SAM to explain",
+    }
+
+    def phrase(arm: Arm) -> str:
+        if arm.conclusion != NOTHING:
+            return phrases[arm.conclusion]
+        reason = "as for a quadratic loss" if "share" in arm.missing else "because the replicas were equal"
+        return f"SAM has nothing to explain, {reason}" if len(arms) == 1 else "SAM has nothing to explain"
+
+    def numbers(some: Sequence[Arm]) -> str:
+        if some[0].conclusion == DIFFERS:
+            ratios = [value_of(arm, f"sharpness_ratio_vs_{arm.twins[1]}") for arm in some]
+            return f"{name} is {spanned(ratios, hundredths)} times as sharp"
+        if some[0].conclusion in (MATCHES, OVERSHOOTS, FALLS_SHORT):
+            return f"{spanned([value_of(arm, SHARE) for arm in some], percent)} of it"
+        return ""
+
+    wordings = []
+    for wording in _outcomes(arms, phrase, numbers, subject):
+        before, first, after = wording.partition(change)
+        wordings.append(before + first + after.replace(change, "it"))
+    return wordings
+
+
+def _failures(arms: Sequence[Arm]) -> list[str]:
+    """Name the seeds that diverged, and those in which one of the answer's three models failed to train."""
+    where = _where(arms, named)
+    clauses = []
+    runs: Counter[str] = Counter()
+    for arm in arms:
+        if arm.diverged:
+            event = f"{listed([model_in_words(arm, model) for model in arm.diverged_twins or [DSGD]])} diverged"
+            how_many = f"{len(arm.diverged)} of {arm.seeds + len(arm.diverged)} seeds" if arm.seeds else "all seeds"
+            clauses.append(f"{event} in {how_many}{where([arm])}")
+            runs[event] += len(arm.diverged)
+        untrained = untrained_seeds(arm)
+        failed = {"all models": untrained}
+        failed |= {model_in_words(arm, model): {*arm.failed.get(model, ())} - untrained for model in peers_of(arm)}
+        for who, seeds in failed.items():
+            if seeds:
+                which = "all seeds" if len(seeds) == arm.seeds > 1 else numbered("seed", sorted(seeds))
+                clauses.append(f"{who} failed to train in {which}{where([arm])}")
+                runs[f"{who} failed to train"] += len(seeds)
+    if not clauses:
+        return []
+    total = sum(arm.seeds + len(arm.diverged) for arm in arms)
+    counts = [f"{event} in {count} of {total} runs" for event, count in runs.items()]
+    return [listed(clauses, ", and "), listed(counts, ", and ")]
+
+
+def _twin_test_results(arms: Sequence[Arm]) -> list[str]:
+    """Say where the SAM twin's test result differs from D-SGD's."""
+    subject = "the SAM twin's "
+
+    def phrase(arm: Arm) -> str:
+        direction, _, how = twin_test_result(arm).partition(" ")
+        if not direction or arm.conclusion == TWIN_FAILED:
+            return ""
+        return f"{subject}test {measure_of(arm)} is {direction} than {common_name(arms)}'s {how}".rstrip()
+
+    def differences(some: Sequence[Arm]) -> str:
+        measure = measure_of(some[0])
+        found = [_negated(value_of(arm, f"{measure}_difference_vs_{arm.twins[1]}")) for arm in some]
+        if twin_test_result(some[0]).endswith("seed"):  # the interval includes 0
+            found = [Interval(one.estimate, None, None, one.n) for one in found]
+        return spanned(found, lambda one: difference(one, measure))
+
+    return _outcomes(arms, phrase, differences, subject)
+
+
+def _negated(found: Interval) -> Interval:
+    estimate, hi, lo = (None if value is None else -value for value in (found.estimate, found.lo, found.hi))
+    return Interval(estimate, lo, hi, found.n)
+
+
+def _gradient(arm: Arm) -> list[str]:
+    share = value_of(arm, "share")
+    if not share.n:
+        return _heterogeneity([arm])
+    claim = f"SAM explains {percent(share)} of the difference between the replicas' mean gradient and SGD's"
+    return [f"{claim}, which data heterogeneity dominates" if is_heterogeneous(arm) else claim]
+
+
+def _heterogeneity(arms: Sequence[Arm]) -> list[str]:
+    claim = "data heterogeneity dominates the gradient difference"
+    return _outcomes(arms, lambda arm: claim if is_heterogeneous(arm) else "", lambda _: "")
 
 
 def _test_result(arm: Arm) -> list[str]:
     """Compare one arm's test result at the same learning rate. The training result shows if D-SGD just fits slower."""
     opening = f"at learning rate {arm.lr:.3g},"
-    outcome = same_rate_outcome(arm)
     if is_centralized(arm):
-        return [f"{opening} D-SGD ends with the same test loss as {arm.compared_with}, to 0.01 %"]
-    if outcome in FAILURES:
-        seeds = f"{[*failures(arm).values()].count(outcome)} of {arm.seeds} seeds"
-        return [f"{opening} {who_failed(outcome, arm)} failed to train in {seeds}"]
+        return [f"{opening} {arm.name} ends with the same test loss as {arm.compared_with}, to 0.01 %"]
 
     measure = measure_of(arm)
-    test = value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}")
-    training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
+    in_test = _score(arm, reference_of(arm))
     if is_mistuned(arm) and measure == "accuracy":
         own, other = (value_of(arm, f"test_accuracy_{model}").estimate for model in (DSGD, reference_of(arm)))
-        claim = f"{opening} D-SGD reaches only {own:.0%} test accuracy and {arm.compared_with} {other:.0%}"
-        return [f"{claim.replace('%', ' %')} (difference {_difference(test, measure)})"]
+        claim = f"{opening} {arm.name} reaches only {own:.0%} test accuracy and {arm.compared_with} {other:.0%}"
+        return [f"{claim.replace('%', ' %')} (difference {in_test})"]
 
-    than = {"equal": "of", "unclear": "from"}.get(outcome, "than")
-    claim = f"{opening} D-SGD's test {measure} is {_relation(outcome, measure)} {than} {arm.compared_with}'s"
-    in_test = _difference(test, measure)
-    in_training = _difference(training, measure)
+    relation = _relation(arm)
+    if not relation:
+        return []
+    claim = f"against {arm.compared_with} {opening} {relation}"
+    training = value_of(arm, f"train_{measure}_difference_vs_{reference_of(arm)}")
+    in_training = difference(training, measure)
     if not training.n:
         return [f"{claim} ({in_test})"]
     if not excludes(training, 0.0):
         return [f"{claim} ({in_test}, and {in_training} in training {measure})"]
     direction = "higher" if (training.estimate or 0.0) > 0 else "lower"
-    if direction == _relation(outcome, measure):
+    if relation.endswith(direction):
         return [f"{claim} ({in_test}), as is its training {measure} ({in_training})"]
-    return [f"{claim} ({in_test}), but its training {measure} is {direction} ({in_training})"]
+    return [f"{claim} ({in_test}), but {arm.name}'s training {measure} is {direction} ({in_training})"]
 
 
-def _relation(outcome: str, measure: str) -> str:
+def _relation(arm: Arm, name: str = "") -> str:
+    """Say how the test result compares at the same learning rate; nothing if a failure explains that."""
+    outcome, measure = same_rate_outcome(arm), measure_of(arm)
+    subject = f"{name or arm.name}'s test {measure} is"
+    if outcome in FAILURES:
+        return ""
     if outcome == "equal":
-        return f"within {MARGINS[measure]}"
+        return f"{subject} within {MARGINS[measure]}"
     if outcome == "unclear":
-        return "not clearly different"
-    return "higher" if (outcome == "better") == (BETTER[measure] > 0) else "lower"
+        return f"the difference in test {measure} is undecided"
+    return f"{subject} {'higher' if (outcome == 'better') == (BETTER[measure] > 0) else 'lower'}"
 
 
-def _difference(found: Interval, measure: str) -> str:
-    """Format a difference of accuracies or losses, with enough digits to show if its interval excludes 0."""
-    estimate = found.estimate or 0.0
-    reach = found.half_width
-    if measure == "loss":
-        return f"{estimate:+.3g}" if reach is None else f"{estimate:+.3g} ± {reach:.3g}"
-    if reach is None:
-        return f"{round(100 * estimate, 1) or 0.0:+.1f} points"
-    decimals = 2 if round(100 * reach, 1) in (0, round(100 * abs(estimate), 1)) else 1
-    return f"{round(100 * estimate, decimals) or 0.0:+.{decimals}f} ± {100 * reach:.{decimals}f} points"
+def _test_results(arms: Sequence[Arm]) -> list[str]:
+    """Compare the test results of several arms at the same learning rate."""
+    name, measure = common_name(arms), measure_of(arms[0])
+    clauses = _outcomes(arms, lambda arm: _relation(arm, name), _scores(reference_of), f"{name}'s test {measure} is ")
+    wordings = [f"against {common_reference(arms)} at the same rate, {clause}" for clause in clauses]
+    if wordings and all(same_rate_outcome(arm) == "worse" and _fits_less(arm) for arm in arms):
+        wordings.insert(0, f"{wordings[0]}, as is its training {measure}")
+    return wordings
 
 
-def _sharpness(arm: Arm) -> list[str]:
-    ratio = value_of(arm, RATIO)
-    if arm.flatness == "unknown":
-        return ["the sharpness could not be compared"]
-    is_poor = is_mistuned(arm) or arm.generalisation in (DSGD_FAILED, BOTH_FAILED)
-    claim = f"D-SGD's {'poorly trained' if is_poor else 'final'} model is {_how_sharp(ratio, arm.flatness)}"
-    scale = scale_of([arm])
-    if than := {"flatter": "than", "sharper": "as"}.get(arm.flatness):
-        return [f"{claim} {than} {arm.compared_with}'s{scale}", f"{claim}{scale}"]
-    return [f"{claim}{scale}"]
+def _scores(other: Callable[[Arm], str | None]) -> Some:
+    """Return the function that formats D-SGD's test results minus those of another model."""
+
+    def text(some: Sequence[Arm]) -> str:
+        measure = measure_of(some[0])
+        found = [value_of(arm, f"{measure}_difference_vs_{other(arm)}") for arm in some if measure_of(arm) == measure]
+        return spanned(found, lambda one: difference(one, measure))
+
+    return text
 
 
-def _how_sharp(ratio: Interval, flatness: str) -> str:
-    if flatness == "equal":
-        return f"equally sharp within {100 * (SHARPNESS_MARGIN - 1):.0f} %"
-    if flatness == "unclear":
-        return f"not clearly flatter or sharper (ratio {hundredths(ratio)})"
-    if flatness == "sharper":
-        return f"{hundredths(ratio)} times as sharp"
-    estimate, lo, hi = (1 - (value or 0.0) for value in (ratio.estimate, ratio.hi, ratio.lo))
-    return f"{percent(Interval(estimate, lo, hi, ratio.n))} less sharp"
+def _score(arm: Arm, model: str) -> str:
+    return _scores(lambda _: model)([arm])
 
 
-def _sam(arm: Arm) -> list[str]:
-    """Say how much the SAM twin reproduces of the difference in sharpness between D-SGD and the fair twin."""
-    if arm.conclusion == NOTHING and "share" not in arm.missing:
-        return ["SAM has nothing to explain, because the replicas were equal"]
-    if arm.conclusion == NOTHING:
-        return ["SAM has nothing to explain, as for a quadratic loss"]
-
-    ratio = value_of(arm, TWIN_RATIO)
-    if not value_of(arm, SHARE).n:
-        clauses = ["SAM's part in the sharpness is unknown"]
-    elif has_separate_twin(arm):
-        control = f"against its fair twin (per-node steps, exact averaging) the ratio is {hundredths(ratio)}"
-        clauses = [f"{control}, so gossip has no clear effect on sharpness for SAM to explain"]
-        clauses.append("gossip leaves nothing clear for SAM to explain")
-        if change_of(ratio):
-            clauses = [f"{control}, and {_reproduces(arm, 'that difference')}", _reproduces(arm, "gossip's effect")]
-    elif change_of(ratio):
-        clauses = [_reproduces(arm, "this difference in log sharpness"), _reproduces(arm, "this difference")]
-    else:
-        clauses = ["there is no clear difference for SAM to explain"]
-    if is_heterogeneous(arm):
-        clauses.insert(0, f"{clauses[0]}, while data heterogeneity dominates the gradient difference")
-    return clauses
-
-
-def _reproduces(arm: Arm, difference: str) -> str:
-    share = value_of(arm, SHARE)
-    if sam_outcome(arm) == MISSES:
-        return f"the SAM twin {MISSES} {difference} ({percent(share)} explained)"
-    if (share.lo or 0.0) >= SOME:
-        return f"the SAM twin reproduces {percent(share)} of {difference}"
-    return f"the SAM twin is not shown to reproduce {difference}"
+def _fits_less(arm: Arm) -> bool:
+    training = value_of(arm, f"train_{measure_of(arm)}_difference_vs_{reference_of(arm)}")
+    return excludes(training, 0.0) and BETTER[measure_of(arm)] * (training.estimate or 0.0) < 0
 
 
 def _rival(arm: Arm) -> list[str]:
@@ -255,9 +327,9 @@ def _rival(arm: Arm) -> list[str]:
     if rival is None:
         return [NO_STABLE_RIVAL]
     rate = _multiple(arm.rivals[rival])
-    subject, sharp = "D-SGD scores", "is {} times as sharp"
+    subject, sharp = f"{arm.name} scores", "is {} times as sharp"
     if not by_accuracy(arm):
-        subject, sharp = "D-SGD's excess loss is", "its sharpness ratio {}"
+        subject, sharp = f"{arm.name}'s excess loss is", "its sharpness ratio {}"
     score = f"{subject} {_score(arm, rival)}"
     chosen = ""
     if len(arm.rivals) > 2:
@@ -271,119 +343,41 @@ def _rival(arm: Arm) -> list[str]:
     return clauses
 
 
-def _score(arm: Arm, model: str) -> str:
-    """Format the difference between D-SGD's test result and a model's."""
-    measure = measure_of(arm)
-    return _difference(value_of(arm, f"{measure}_difference_vs_{model}"), measure)
-
-
 def _multiple(factor: float) -> str:
     return MULTIPLES.get(factor, f"{factor:g} times")
 
 
-def _test_results(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    """Compare the test results of several arms at the same learning rate."""
-    reference = common_reference(arms)
-    against = f"against {reference} at the same rate"
-    if failed := _failures(trained, arms):
-        return failed
-    in_table = f"{against}, D-SGD's test result {IN_THE_TABLE}"
-    if len({*map(by_accuracy, trained)}) > 1:
-        return [in_table]
-
-    measure = measure_of(trained[0])
-    groups = grouped(trained, same_rate_outcome)
-    phrases = {outcome: _relation(outcome, measure) for outcome in groups} | {"unclear": "undecided"}
-    relations = {phrases[outcome]: some for outcome, some in groups.items()}
-    subject = f"{against}, D-SGD's test {measure} is"
-    named = f"{subject} {outcomes(relations, arms)}"
-    if set(groups) == {"worse"} and all(map(_fits_less, trained)):
-        return [f"{named}, as is its training {measure}", named, in_table]
-    scores = listed([f"{_score(arm, reference_of(arm))}{where([arm], arms)}" for arm in trained])
-    if measure == "loss":
-        return [f"{subject} {outcomes(relations, arms, lambda arm: _score(arm, reference_of(arm)))}", named, in_table]
-    return [f"{against}, D-SGD scores {scores} on test data", named, in_table]
-
-
-def _failures(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    failed = [arm for arm in trained if arm.generalisation in FAILURES]
-    if not failed:
+def _rivals(arms: Sequence[Arm]) -> list[str]:
+    """Say where centralized training at another learning rate clearly beats D-SGD. The report has the rest."""
+    if all(len(arm.rivals) < 2 for arm in arms):
         return []
-    groups = grouped(failed, lambda arm: f"{who_failed(arm.generalisation, arm)} failed to train")
-    return [outcomes(groups, arms), "training failed in some settings (see the table)"]
-
-
-def _fits_less(arm: Arm) -> bool:
-    training = value_of(arm, f"train_{measure_of(arm)}_difference_vs_{reference_of(arm)}")
-    return excludes(training, 0.0) and BETTER[measure_of(arm)] * (training.estimate or 0.0) < 0
-
-
-def _sharpnesses(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    groups = {FLATNESS[flatness]: some for flatness, some in grouped(trained, lambda arm: arm.flatness).items()}
-    subject = f"D-SGD's final model{scale_of(trained)} is"
-    clauses = [f"{subject} {outcomes(groups, arms)}", f"D-SGD's sharpness{scale_of(trained)} {IN_THE_TABLE}"]
-    if all(value_of(arm, RATIO).n for arm in trained):
-        with_ratios = outcomes(groups, arms, lambda arm: f"ratio {hundredths(value_of(arm, RATIO))}")
-        clauses.insert(0, f"{subject} {with_ratios}")
-    return clauses
-
-
-def _sam_shares(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    """Say where the SAM twin matches D-SGD's change of sharpness. Arms without a change have nothing to explain."""
-    against = " from the fair twin" if any(map(has_separate_twin, trained)) else ""
-    clauses = [f"D-SGD has no clear sharpness difference{against} for SAM to explain"]
-    if changed := [arm for arm in trained if sam_outcome(arm)]:
-        (first, first_arms), *others = grouped(changed, sam_outcome).items()
-        groups = {f"{SAM_VERBS[first]} D-SGD's sharpness": first_arms}
-        groups |= {f"{SAM_VERBS[outcome]} it": some for outcome, some in others}
-        with_shares = outcomes(groups, arms, lambda arm: f"{percent(value_of(arm, SHARE))} explained")
-        clauses = [
-            f"the SAM twin {with_shares}",
-            f"the SAM twin {outcomes(groups, arms)}",
-            f"the sharpness that the SAM twin explains {IN_THE_TABLE}",
-        ]
-    if heterogeneous := [arm for arm in trained if is_heterogeneous(arm)]:
-        remark = f"data heterogeneity dominates the gradient difference{where(heterogeneous, arms)}"
-        clauses.insert(0, f"{clauses[0]}, while {remark}")
-    return clauses
-
-
-def _rivals(trained: Sequence[Arm], arms: Sequence[Arm]) -> list[str]:
-    """Say where centralized training at another learning rate clearly beats D-SGD. The table has the rest."""
-    if all(len(arm.rivals) < 2 for arm in trained):
-        return []
-    if not any(map(best_rival, trained)):
+    if not any(best_rival(arm) for arm in arms if arm.seeds):
         return [NO_STABLE_RIVAL]
-    beaten = [arm for arm in trained if (rival := best_rival(arm)) and outcome_against(arm, rival) == "worse"]
-    if not beaten:
-        return []
-    claim = "D-SGD clearly loses to another centralized learning rate"
-    clauses = [outcomes({claim: beaten}, arms), f"{claim} in some settings (see the table)"]
-    if all(map(by_accuracy, beaten)):
-        clauses.insert(0, outcomes({claim: beaten}, arms, lambda arm: _score(arm, str(best_rival(arm)))))
-    return clauses
+
+    def phrase(arm: Arm) -> str:
+        rival = best_rival(arm)
+        if rival is None or outcome_against(arm, rival) != "worse":
+            return ""
+        return f"{common_name(arms)} clearly loses to another centralized learning rate"
+
+    return _outcomes(arms, phrase, _scores(best_rival))
 
 
 def _limits(arms: Sequence[Arm]) -> list[str]:
-    """Say what has diverged, where the test set is the limit, and how many seeds would decide the rest."""
-    facts = _limiting_facts(arms, partial(where, arms=arms))
-    # The table has what does not fit.
+    """Say where the learning rate or the test set is the limit, and how many seeds would decide the rest."""
+    facts = _limiting_facts(arms, _where(arms, named))
+    # The report has what does not fit.
     clauses = [", and ".join(facts[:count]) for count in range(len(facts), 0, -1)]
-    return [*clauses, *_limiting_facts(arms, lambda _: " in some settings")[:1]]
+    return [*clauses, *_limiting_facts(arms, _where(arms, counted))[:1]]
 
 
-def _limiting_facts(arms: Sequence[Arm], place: Place) -> list[str]:
+def _limiting_facts(arms: Sequence[Arm], place: Some) -> list[str]:
     facts = []
     advice = _seed_advice(arms, place)
-    if lost := [arm for arm in arms if not arm.seeds]:
-        facts.append(f"all seeds diverged{place(lost)}")
-    elif any(arm.diverged or diverged_seeds(arm, reference_of(arm)) for arm in arms):
-        facts.append("diverged runs are not counted")
-    for arm in arms:
-        rival = best_rival(arm)
-        if rival is not None and (seeds := failed_seeds(arm, rival)):
-            rate = _multiple(arm.rivals[rival])
-            facts.append(f"centralized training at {rate} the rate failed in {numbered('seed', seeds)}{place([arm])}")
+    rival = best_rival(arms[0]) if len(arms) == 1 else None  # only then does the answer give its numbers
+    if rival and (seeds := sorted({*arms[0].failed.get(rival, ())} - untrained_seeds(arms[0]))):
+        rate = _multiple(arms[0].rivals[rival])
+        facts.append(f"centralized training at {rate} the rate failed in {numbered('seed', seeds)}")
     if mistuned := [arm for arm in arms if is_mistuned(arm)]:
         facts.append(f"the learning rate needs tuning{place(mistuned)} before these comparisons mean much")
     if limited := [arm for arm in arms if arm.limited_by_test_set]:
@@ -397,7 +391,7 @@ def _limiting_facts(arms: Sequence[Arm], place: Place) -> list[str]:
     return facts
 
 
-def _seed_advice(arms: Sequence[Arm], place: Place) -> str:
+def _seed_advice(arms: Sequence[Arm], place: Some) -> str:
     """Say how many seeds would decide the first open question somewhere; nothing if seeds decide none."""
     for name, question in OPEN.items():
         undecided = [arm for arm in arms if name in arm.seeds_needed]

@@ -3,58 +3,78 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import product
+from collections.abc import Callable, Mapping, Sequence
+from textwrap import wrap
 
-from dsgd.study.equivalence.findings import Arm
-from dsgd.study.equivalence.tables import has_batches, setting_of
+from dsgd.study.equivalence.trends import BATCH, Place
 
-MOST_WORDS = 25  # of a sentence, in which a confidence interval is part of its number
+WIDTH = 100  # of the terminal
+MOST_LINES = 2  # of a sentence
 INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
-IN_THE_TABLE = "is in the table"
+NO_BREAK = "\N{NO-BREAK SPACE}"
 
-Groups = Mapping[str, Sequence[Arm]]
-
-
-def grouped(arms: Sequence[Arm], outcome: Callable[[Arm], str]) -> dict[str, list[Arm]]:
-    """Group the arms by an outcome, in their order, but with the undecided ones last."""
-    groups: dict[str, list[Arm]] = {}
-    for arm in sorted(arms, key=lambda arm: outcome(arm) == "unclear"):
-        groups.setdefault(outcome(arm), []).append(arm)
-    return groups
+Where = Callable[[Sequence[Place], Sequence[Place]], str]  # names some of all places, after a space
 
 
-def outcomes(groups: Groups, arms: Sequence[Arm], value: Callable[[Arm], str] | None = None) -> str:
-    """List the phrases that key the groups, each with the arms where it holds, and with their values if given."""
-    clauses = []
-    for phrase, some in groups.items():
-        if value is None:
-            clauses.append(f"{phrase}{where(some, arms)}")
-        else:
-            places = [f"{where([arm], arms)} ({value(arm)})" for arm in some]
-            clauses.append(phrase + " and".join(places))
-    return listed(clauses)
+def outcomes[Item](
+    items: Sequence[tuple[Place, Item]],
+    places: Sequence[Place],
+    phrase: Callable[[Item], str],
+    value: Callable[[Sequence[Item]], str],
+    subject: str = "",
+) -> list[str]:
+    """Say each phrase with the places where it holds, in several wordings from the most detailed to the briefest.
+
+    Args:
+        items: Arms or trends, each after its place.
+        places: All places of the sweep.
+        phrase: The outcome of an item; empty for one that is not mentioned.
+        value: The number of the items that share a phrase, for a parenthesis; empty for none.
+        subject: The beginning of some phrases. These come first, and only the first keeps it.
+    """
+    groups: dict[str, list[tuple[Place, Item]]] = {}
+    for place, item in sorted(items, key=lambda pair: not phrase(pair[1]).startswith(subject)):
+        if phrase(item):
+            groups.setdefault(phrase(item), []).append((place, item))
+    if not groups:
+        return []
+
+    def wording(locate: Where, has_values: bool) -> str:
+        clauses: list[str] = []
+        for text, pairs in groups.items():
+            clause = text.removeprefix(subject) if clauses else text
+            clause += locate([place for place, _ in pairs], places)
+            number = value([item for _, item in pairs])
+            clauses.append(f"{clause} ({number})" if number and has_values else clause)
+        return listed(clauses, ", and ")
+
+    return [wording(named, True), wording(counted, True), wording(counted, False)]
 
 
-def where(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
-    """Name some of several arms, after a space: by their batch sizes, by one setting, or one by one."""
-    if len(arms) == 1:
+def named(some: Sequence[Place], places: Sequence[Place]) -> str:
+    """Name some of several places: by the values of one setting, or one by one."""
+    if len(some) == len(places):
+        return counted(some, places)
+    for name in some[0]:
+        values = [*dict.fromkeys(str(place.get(name)) for place in some)]
+        if [place for place in places if str(place.get(name)) in values] == some:
+            return f" at {numbered('batch size', values)}" if name == BATCH else f" for {name}={listed(values)}"
+    return f" for {listed([*map(place_text, some)])}"
+
+
+def counted(some: Sequence[Place], places: Sequence[Place]) -> str:
+    """Count some of several places."""
+    if len(places) == 1:
         return ""
-    if len(some) == len(arms):
-        which = "both" if len(arms) == 2 else "all"
-        return f" in {which} settings" if arms[0].settings else f" at {which} batch sizes"
+    how_many = f"{len(some)} of {len(places)}"
+    if len(some) == len(places):
+        how_many = "both" if len(places) == 2 else "all"
+    return f" at {how_many} batch sizes" if [*places[0]] == [BATCH] else f" in {how_many} settings"
 
-    totals = [*dict.fromkeys(arm.batch for arm in some)]
-    has_totals = has_batches(arms) and len({arm.batch for arm in arms}) > 1
-    if has_totals and [arm for arm in arms if arm.batch in totals] == some:
-        return f" at {numbered('batch size', totals)}"
-    for name in some[0].settings:
-        values = [*dict.fromkeys(str(arm.settings.get(name)) for arm in some)]
-        if [arm for arm in arms if str(arm.settings.get(name)) in values] == some:
-            return f" for {listed([f'{name}={value}' for value in values])}"
-    if has_totals:
-        return f" for {listed([f'{setting_of(arm)} at batch size {arm.batch}' for arm in some])}"
-    return f" for {listed([*map(setting_of, some)])}"
+
+def place_text(place: Mapping[str, object]) -> str:
+    """Format swept settings, such as `topology=ring n=8 total batch 64`."""
+    return " ".join(f"total batch {value}" if name == BATCH else f"{name}={value}" for name, value in place.items())
 
 
 def numbered(noun: str, numbers: Sequence[object]) -> str:
@@ -63,18 +83,20 @@ def numbered(noun: str, numbers: Sequence[object]) -> str:
     return f"{nouns} {listed([*map(str, numbers)])}"
 
 
-def listed(texts: Sequence[str]) -> str:
+def listed(texts: Sequence[str], last: str = " and ") -> str:
     """Return "a, b and c"."""
-    return " and ".join(filter(None, (", ".join(texts[:-1]), texts[-1])))
+    return last.join(filter(None, (", ".join(texts[:-1]), texts[-1])))
 
 
-def joined(firsts: Iterable[str], seconds: Iterable[str]) -> list[str]:
-    """Join each first clause with each second one, in their order of preference."""
-    return [f"{first}, and {second}" for first, second in product(firsts, seconds)]
+def lines_of(sentence: str) -> list[str]:
+    """Break a sentence into lines, but not between a number and its unit or interval."""
+    glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
+    lines = wrap(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ")
+    return [line.replace(NO_BREAK, " ") for line in lines]
 
 
 def is_short(sentence: str) -> bool:
-    return len(INTERVAL.sub("", sentence).split()) <= MOST_WORDS
+    return len(lines_of(f"{sentence}.")) <= MOST_LINES
 
 
 def first_short(sentences: Sequence[str]) -> str:

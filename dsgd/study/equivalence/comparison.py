@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from statistics import fmean
 
-from dsgd.diagnosis import UNCHANGED
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.final_models import UNSEEN, reference_of
 from dsgd.study.equivalence.findings import (
     DSGD,
     FAIR_TWIN,
     LEAST_CHANGE,
-    MOST,
     NOTHING,
     SAME_RATE,
-    SOME,
     Arm,
     change_of,
     excludes,
@@ -33,48 +30,75 @@ LOSS_MARGIN = 0.02  # the same for test losses, as a fraction of the centralized
 SHARPNESS_MARGIN = 1.1  # and for the ratio of their sharpness
 BETTER = {"accuracy": 1, "loss": -1}  # the sign of a difference that favours D-SGD
 SAME = 1e-4  # a smaller relative difference between two test losses is rounding
-CLEAR_PROGRESS = 0.1  # the fraction of its initial loss that a model has lost if it has clearly trained
-LEAST_PROGRESS = 0.25  # a model has failed if its loss fell by less than this fraction of such a model's fall
 FAR_BEHIND = 0.1  # in accuracy, behind a rival at another learning rate
 CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED = "centralized failed", "D-SGD failed", "both failed"
 FAILURES = (CENTRALIZED_FAILED, DSGD_FAILED, BOTH_FAILED)
 RATIO = f"compared_ratio_{DSGD}"
 TWIN_RATIO = f"sharpness_ratio_vs_{FAIR_TWIN}"  # the difference that the theorem is about
 SHARE = "compared_sharpness_share"
-MATCHES, MISSES = "matches", "clearly misses"
+MATCHES, OVERSHOOTS, FALLS_SHORT, DIFFERS = "matches", "overshoots", "falls short", "differs"
+TWIN_FAILED, NO_DIFFERENCE = "failed", "no difference"
+MISSES = (OVERSHOOTS, FALLS_SHORT, DIFFERS, TWIN_FAILED)
+MATCHING = 2.0  # the SAM twin matches D-SGD's change in log sharpness if the interval lies within this factor of it
+CLEARLY_OFF = 1.25  # unless the interval excludes D-SGD's change, and the estimate is off by more than this factor
 Question = tuple[str, list[float], list[Region]]  # its name, each seed's number, and where an interval would decide it
 
 
 def _open_share(arm: Arm) -> Iterator[Question]:
-    if change_of(value_of(arm, TWIN_RATIO)) and not excludes(value_of(arm, SHARE), SOME):
-        yield "SAM", missed_changes(arm), [(-math.inf, 1 - SOME), (1 - MOST, math.inf)]
+    if arm.conclusion == "unclear" and change_of(value_of(arm, TWIN_RATIO)):
+        matching = 1 - MATCHING, 1 - 1 / MATCHING
+        yield "SAM", missed_changes(arm), [matching, (-math.inf, 0.0), (0.0, math.inf)]
 
 
-def sam_outcome(arm: Arm) -> str:
-    """Compare the SAM twin's change of sharpness with D-SGD's: `MATCHES`, `MISSES`, "unclear", or "" without one."""
-    share = value_of(arm, SHARE)
-    if not change_of(value_of(arm, TWIN_RATIO)):
-        return ""
-    if is_within(share, MOST, 1 / MOST):
-        return MATCHES
-    if is_within(share, -math.inf, MOST) or is_within(share, 1 / MOST, math.inf):
-        return MISSES
-    return "unclear"
+def _conclusion(arm: Arm) -> str:
+    """Compare the SAM twin's change of sharpness with D-SGD's."""
+    if arm.conclusion == NOTHING:
+        return NOTHING
+    if len({*arm.failed.get(arm.twins[1], ())} - {*arm.failed.get(DSGD, ())}) > arm.seeds / 2:
+        return TWIN_FAILED
+    share, ratio = value_of(arm, SHARE), value_of(arm, TWIN_RATIO)
+    if change_of(ratio):
+        if _is_off(share, CLEARLY_OFF):
+            return OVERSHOOTS if (share.estimate or 0.0) > 1 else FALLS_SHORT
+        if is_within(share, 1 / MATCHING, MATCHING):
+            return MATCHES
+    if _is_off(value_of(arm, f"sharpness_ratio_vs_{arm.twins[1]}"), SHARPNESS_MARGIN):
+        return DIFFERS
+    return NO_DIFFERENCE if ratio.lo is not None and not change_of(ratio) else "unclear"
+
+
+def _is_off(ratio: Interval, factor: float) -> bool:
+    """True if a ratio's interval excludes 1, and its estimate is further from 1 than this factor."""
+    return excludes(ratio, 1.0) and not 1 / factor <= (ratio.estimate or 0.0) <= factor
+
+
+def twin_test_result(arm: Arm) -> str:
+    """Say whether the SAM twin's test result is "higher" or "lower" than D-SGD's; nothing if that is not shown."""
+    measure, twin = measure_of(arm), arm.twins[1]
+    name = f"{measure}_difference_vs_{twin}"
+    difference, by_seed = value_of(arm, name), known_values(arm, name)
+    margin = _margin(arm, twin, measure) or ACCURACY_MARGIN
+    estimate = difference.estimate or 0.0
+    direction = "lower" if estimate > 0 else "higher"
+    if excludes(difference, 0.0) and abs(estimate) > margin:
+        return direction
+    # Three seeds rarely give an interval that excludes 0, even if each of them is far off.
+    if len(by_seed) > 2 and all(math.copysign(1, estimate) * own > margin for own in by_seed):
+        return f"{direction} in every seed"
+    return ""
 
 
 def compared(arm: Arm) -> Arm:
-    """Return the arm with its `generalisation`, `flatness` and `seeds_needed`."""
+    """Return the arm with its `generalisation`, `flatness`, `conclusion` and `seeds_needed`."""
     if not arm.seeds:
         return replace(arm, generalisation="diverged")
     if is_centralized(arm):
         return replace(arm, generalisation="equal", flatness="equal")
-    arm = replace(arm, generalisation=_generalisation(arm), flatness=_flatness(arm))
+    arm = replace(arm, generalisation=_generalisation(arm), flatness=_flatness(arm), conclusion=_conclusion(arm))
     if arm.generalisation == BOTH_FAILED or is_mistuned(arm):  # more seeds would train no better
         return arm
     trained = arm.seeds + len(arm.diverged)
-    questions = [*_open_flatness(arm)]
-    if sam_outcome(arm) != MISSES:
-        questions += _open_share(arm)
+    questions = [*_open_flatness(arm), *_open_share(arm)]
     needed = {name: seeds_to_decide(values, regions, trained) for name, values, regions in questions}
     arm = replace(arm, seeds_needed=needed)
     return _with_test_advice(arm, trained) if arm.generalisation == "unclear" else arm
@@ -136,49 +160,11 @@ def is_mistuned(arm: Arm) -> bool:
     return best - max(given) > FAR_BEHIND
 
 
-def failures(arm: Arm, reference: str | None = None) -> dict[int, str]:
-    """Return the seeds in which D-SGD, a model (by default its reference) or both failed to train, by their curves."""
-    found = {}
-    if reference is None:
-        reference = reference_of(arm)
-    for seed, values in arm.by_seed.items():
-        if seed in diverged_seeds(arm, reference):
-            found[seed] = CENTRALIZED_FAILED
-            continue
-        curves = arm.course_by_seed[seed]
-        initial = curves.get(f"curve_loss_{DSGD}", {}).get(0)
-        own, centralized = (_least_final_loss(values, curves, model) for model in (DSGD, reference))
-        if not initial or own is None or centralized is None:
-            continue
-        own_fall = (initial - own) / abs(initial)
-        centralized_fall = (initial - centralized) / abs(initial)
-        if max(own_fall, centralized_fall) < UNCHANGED:
-            found[seed] = BOTH_FAILED
-        elif own_fall > CLEAR_PROGRESS and centralized_fall < LEAST_PROGRESS * own_fall:
-            found[seed] = CENTRALIZED_FAILED
-        elif centralized_fall > CLEAR_PROGRESS and own_fall < LEAST_PROGRESS * centralized_fall:
-            found[seed] = DSGD_FAILED
-    return found
-
-
-def failed_seeds(arm: Arm, rival: str) -> list[int]:
-    """Return the seeds in which a rival diverged or failed to train, while D-SGD trained."""
-    return [seed for seed, failure in failures(arm, rival).items() if failure == CENTRALIZED_FAILED]
-
-
-def who_failed(failure: str, arm: Arm) -> str:
-    """Name the models that one of `FAILURES` concerns."""
-    reference = arm.compared_with
-    return {CENTRALIZED_FAILED: reference, DSGD_FAILED: "D-SGD", BOTH_FAILED: f"D-SGD and {reference}"}[failure]
-
-
-def _least_final_loss(
-    values: Mapping[str, float | None], curves: Mapping[str, Mapping[int, float | None]], model: str
-) -> float | None:
-    """Return the lower of the final training and test loss: overfitting raises one, and noisy labels the other."""
-    curve = curves.get(f"curve_loss_{model}", {})
-    losses = values[f"train_loss_{model}"], curve.get(max(curve, default=0))
-    return min((loss for loss in losses if loss is not None), default=None)
+def _failures(arm: Arm) -> list[str]:
+    """Return one of `FAILURES` for each seed in which D-SGD, its reference or both failed to train."""
+    own, centralized = ({*arm.failed.get(model, ())} for model in (DSGD, reference_of(arm)))
+    counts = len(centralized - own), len(own - centralized), len(own & centralized)
+    return [failure for failure, count in zip(FAILURES, counts, strict=True) for _ in range(count)]
 
 
 def is_heterogeneous(arm: Arm) -> bool:
@@ -201,7 +187,7 @@ def is_centralized(arm: Arm) -> bool:
 
 
 def _generalisation(arm: Arm) -> str:
-    failed = [*failures(arm).values()]
+    failed = _failures(arm)
     reference = reference_of(arm)
     if failed.count(BOTH_FAILED) > arm.seeds / 2:
         return BOTH_FAILED

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.reports.figures import INK, Figure, canvas, rendered
 from dsgd.reports.paper import distinct_entries, given_axes, root_figure, save
 from dsgd.reports.plots import add_legend, floats, plain_log_ticks
-from dsgd.study.equivalence.comparison import diverged_seeds, measure_of
+from dsgd.study.equivalence.comparison import measure_of
 from dsgd.study.equivalence.curves import columns_for, title_of
 from dsgd.study.equivalence.figure import model_style
 from dsgd.study.equivalence.findings import DSGD, SAME_RATE, Arm, seed_values, value_of
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 TITLE = "Test result and sharpness of the final models"
 CAPTION = "Large marks are means, and small dots are single seeds."
-OF_RIVALS = "The line joins centralized training at multiples of D-SGD's learning rate."
+OF_RIVALS = "The line joins centralized training at multiples of the learning rate."
 WIDE = 30  # a larger factor between two means needs a logarithmic axis
 
 
@@ -69,7 +69,7 @@ def _fill_all(every: Sequence[Axes], arms: Sequence[Arm]) -> None:
     for place, (axes, arm) in enumerate(zip(every, arms, strict=True)):
         _fill(axes, arm, {label: names[place] for label, names in models.items()})
         if len(arms) > 1:
-            axes.set_title(fill(title_of(arm), 32), fontsize=10)
+            axes.set_title(fill(title_of(arm, arms), 32), fontsize=10)
 
 
 def _fill(axes: Axes, arm: Arm, models: Mapping[str, str]) -> None:
@@ -116,8 +116,8 @@ def _draw(axes: Axes, arm: Arm, names: Sequence[str], style: dict[str, Any]) -> 
         axes.scatter(floats(seed_values(arm, sharpness)), results, s=10, color=style["color"], alpha=0.35, linewidths=0)
         if len(names) > 1:
             text = f"×{arm.rivals[name]:g}"
-            if diverged := diverged_seeds(arm, name):
-                text += f" ({len(diverged)} diverged)"
+            if failed := arm.failed.get(name):
+                text += f" ({len(failed)} failed)"
             offset, side = (7, 2), "left"
             if x < (value_of(arm, f"compared_sharpness_{DSGD}").estimate or 0.0):  # away from D-SGD and its twins
                 offset, side = (-7, -8), "right"

@@ -15,18 +15,19 @@ from dsgd.reports.plots import Series
 from dsgd.statistics import FEW_SEEDS
 from dsgd.study.equivalence.comparison import by_accuracy
 from dsgd.study.equivalence.findings import Arm, value_of
-from dsgd.study.equivalence.tables import has_batches, models_of
+from dsgd.study.equivalence.tables import common_name, models_of, own_label
+from dsgd.study.equivalence.trends import has_batches
 
-TITLE = "D-SGD, centralized training and SAM on the test set"
+TITLE = "{}, centralized training and SAM on the test set"
 MOST_COLUMNS = 4
-DRAWN = ("D-SGD", "centralized", "SAM twin", "fair twin")  # they come first in `models_of`, and so keep their colours
+DRAWN = ("centralized", "SAM twin", "fair twin")  # after D-SGD, as in `models_of`, so they keep their colours
 FRACTION = Quantity(least=0.0, most=1.0)
 LOSS = Quantity(least=0.0)
 
 
 def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
     """Draw the panels for a page. `sampled` says that the curves use only a part of the test set."""
-    sentences = ["D-SGD is the average of the nodes' models. The SAM twin perturbs with their covariance."]
+    sentences = ["The first curve is the average of the nodes' models. The SAM twin perturbs with their covariance."]
     sentences.append("Where the curves coincide, the last in the legend hides the others.")
     if sampled:
         sentences.append("The curves use a fixed sample of the test set. The answer and the table use all of it.")
@@ -38,7 +39,7 @@ def curves_of(arms: Sequence[Arm], sampled: bool = False) -> Figure:
     panels = panels_of(arms, sampled)
     if CUT_BAND in explanations(panels):
         sentences.append(CUT_BAND)
-    return draw_for_page(panels, TITLE, " ".join(sentences), explained=[CUT_BAND])
+    return draw_for_page(panels, TITLE.format(common_name(arms)), " ".join(sentences), explained=[CUT_BAND])
 
 
 def save_curves(arms: Sequence[Arm], path: Path, sampled: bool = False) -> None:
@@ -67,7 +68,7 @@ def panels_of(arms: Sequence[Arm], sampled: bool = False) -> list[Panel]:
                 series[place],
                 logarithmic,
                 units=(PLAIN, PERCENT if name == "accuracy" else PLAIN),
-                title=title_of(arm),
+                title=title_of(arm, arms),
                 group=name,
                 place=(block * len(names) + row, column) if len(arms) > 1 else (0, row),
             )
@@ -85,7 +86,7 @@ def columns_for(arms: Sequence[Arm]) -> int:
 
 def _series(arms: Sequence[Arm], place: int, name: str) -> list[Series]:
     arm = arms[place]
-    models = {label: names[place] for label, names in models_of(arms).items() if label in DRAWN}
+    models = {label: names[place] for label, names in models_of(arms).items() if label in (own_label(arms), *DRAWN)}
     # The range widens for a curve with negative values, which a custom loss may have.
     quantity = FRACTION if name == "accuracy" else LOSS
     return [mean_curve(label, _points(arm, name, model), AUTO, quantity) for label, model in models.items()]
@@ -107,10 +108,10 @@ def _is_wide(series: Sequence[Series]) -> bool:
     return bool(values) and 0 < SPAN * min(values) <= max(values)
 
 
-def title_of(arm: Arm) -> str:
+def title_of(arm: Arm, arms: Sequence[Arm]) -> str:
     parts = [f"{name}={value}" for name, value in arm.settings.items()]
-    if has_batches([arm]) or not arm.settings:
+    if has_batches(arms) or not arm.settings:
         parts.append(f"total batch size {arm.batch}")
-    if has_batches([arm]):
+    if has_batches(arms):
         parts.append(f"lr {arm.lr:.3g}")
     return ", ".join(parts)

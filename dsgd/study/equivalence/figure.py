@@ -1,11 +1,12 @@
-"""Draw what SAM explains: the fraction, the sharpness, the theorem's limit, and the scaling with the batch size."""
+"""Draw what SAM explains: the fraction, the sharpness, the theorem's limit, and the trends."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import zip_longest
 from textwrap import fill
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -14,31 +15,20 @@ from dsgd.reports.figures import COLOURS, INK, Figure, canvas, rendered
 from dsgd.reports.paper import DASHES, given_axes, root_figure, save
 from dsgd.reports.plots import MARKERS, Series, add_legend, draw_runs, floats, legend_entries, look, plain_log_ticks
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.clauses import grouped
-from dsgd.study.equivalence.comparison import RATIO
-from dsgd.study.equivalence.findings import (
-    CENTRALIZED_POWER,
-    CENTRALIZED_REGULARISER,
-    DIVISORS,
-    DSGD,
-    MISSING,
-    Arm,
-    middle_in_words,
-    seed_values,
-    value_of,
-)
+from dsgd.study.equivalence.clauses import place_text
+from dsgd.study.equivalence.final_models import RESCALED
+from dsgd.study.equivalence.findings import CENTRALIZED_REGULARISER, DIVISORS, DSGD, MISSING, Arm, seed_values
 from dsgd.study.equivalence.tables import (
     TERM_LABELS,
-    common_rates,
+    common_name,
     common_reference,
-    has_batches,
     hundredths,
-    linear_theory,
     models_of,
+    own_label,
     reference_label,
     scale_of,
-    setting_of,
 )
+from dsgd.study.equivalence.trends import BATCH, GAP, REGULARISER, Trend, places_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -50,9 +40,8 @@ DOTTED: dict[str, Any] = {"color": INK, "linestyle": (0, (1, 2)), "linewidth": 1
 LOWEST = -200.0  # per cent; an axis that reaches further is logarithmic below -100, or it would flatten the curves
 WIDTH, LETTERS = 9.6, 44  # inches of the figure, and the letters that fit below one of two panels
 # Each marker has one meaning. Models have `plots.MARKERS`; arms have asterisks and settings stars, with ever more rays.
-SHARE_MARKERS, TERM_MARKERS = "ph", "<>d"
+SHARE_MARKERS, TERM_MARKERS = "px", "<>d"
 STAR, ASTERISK = 1, 2  # matplotlib's numbers
-REGULARISERS = {"D-SGD": ("regulariser", "power"), "centralized": (CENTRALIZED_REGULARISER, CENTRALIZED_POWER)}
 RATIO_TICKS = (0.15, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3)
 
 Panel = Callable[["Axes", Sequence[Arm]], str]  # draws, and returns its caption
@@ -67,12 +56,18 @@ class Point(NamedTuple):
 
 def figure_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
     """Draw the panels for which the arms have numbers, and also save them as `out`, a PDF, SVG or PNG file."""
-    return _rendered(arms, _panels_of(arms), "How much of D-SGD average-direction SAM explains", out)
+    return _rendered(arms, _panels_of(arms), f"How much of {common_name(arms)} average-direction SAM explains", out)
 
 
-def scaling_of(arms: Sequence[Arm], out: Path | None = None) -> Figure:
-    """Draw both regularisers and the flattening over the batch size, and also save them as `out`."""
-    return _rendered(arms, SCALING_PANELS, "Regularisers and flattening over the batch size", out)
+def scaling_of(arms: Sequence[Arm], trends: Sequence[Trend], out: Path | None = None) -> Figure:
+    """Draw the regularisers and the sharpness ratio along these trends, and also save them as `out`."""
+    return _rendered(arms, scaling_panels(trends), f"Regularisers and sharpness over {trends[0].axis}", out)
+
+
+def scaling_panels(trends: Sequence[Trend]) -> list[Panel]:
+    """Return the panels of trends along one axis."""
+    has_regularisers = any(trend.power().n for trend in trends)
+    return [partial(panel, trends) for panel in ([_regularisers, _ratios] if has_regularisers else [_ratios])]
 
 
 def _rendered(arms: Sequence[Arm], panels: Sequence[Panel], title: str, out: Path | None) -> Figure:
@@ -102,14 +97,14 @@ def draw_figure(arms: Sequence[Arm], ax: object = None, panels: Sequence[Panel] 
 
 def _panels_of(arms: Sequence[Arm]) -> list[Panel]:
     """Return the functions that each draw a panel and return its caption."""
-    needs = {
+    needs: dict[Panel, list[str]] = {
+        _shares: ["share", "common_share"],
         _sharpness: [f"sharpness_{DSGD}"],
         _shrinking: [f"shrunk_{by}" for by in DIVISORS],
         _terms: [*TERM_LABELS],
-        _regulariser: ["power"],
     }
     known = {name for arm in arms for name, one in arm.values.items() if one.n}
-    return [_shares, *(panel for panel, names in needs.items() if known.intersection(names))]
+    return [panel for panel, names in needs.items() if known.intersection(names)] or [_shares]
 
 
 @contextmanager
@@ -162,49 +157,48 @@ def _shares(axes: Axes, arms: Sequence[Arm]) -> str:
 
 
 def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
+    """Draw the sharpness that the answer compares. At a fixed scale, it is measured only at the end."""
     models = models_of(arms)
+    is_rescaled = any(arm.scale in RESCALED for arm in arms)
+    quantity = "compared_sharpness" if is_rescaled else "sharpness"
+    is_final = is_rescaled or len(arms) > 1 or len(arms[0].course[f"sharpness_{DSGD}"]) < 2
     for place, (label, names) in enumerate(models.items()):
         # The SAM twin often lies on D-SGD, which must show through.
         style = model_style(place, label) | ({"linestyle": "--"} if place else {"linewidth": 2.6, "markersize": 7})
         beside = 0.4 * ((place + 0.5) / len(models) - 0.5)
-        _quantity(axes, arms, [f"sharpness_{name}" for name in names], style, beside=beside)
-    caption = "Where SAM explains D-SGD's sharpness, the SAM twin and the SAM baseline agree with D-SGD."
-    ylabel = "top Hessian eigenvalue"
-    if any(arm.scale != "plain" for arm in arms):
-        ylabel += "\n(trained scale)"
-    label = "D-SGD's threshold"
-    if any(arm.course.get("training_sharpness") != arm.course.get(f"sharpness_{DSGD}") for arm in arms):
-        style = look(0, "D-SGD, training mode") | {"markerfacecolor": "none", "linestyle": "-."}
-        _quantity(axes, arms, "training_sharpness", style)
-        label = "its threshold"
-        caption += " The models are compared in evaluation mode; the stability threshold applies to training mode."
+        if len(arms) == 1 and is_final:
+            _curve(axes, {place: _point(arms[0], f"{quantity}_{names[0]}")}, style | {"linestyle": ""})
+            axes.set(xticks=[], xlim=(-1, len(models)))
+        else:
+            _quantity(axes, arms, [f"{quantity}_{name}" for name in names], style, beside=beside)
     # Under a falling learning rate the threshold rises without bound, so the models set the axis.
     top = axes.get_ylim()[1]
-    thresholds = {place: point.mean.estimate for place, point in _points(arms, "threshold").items()}
-    if any(0 < (threshold or 0.0) < top for threshold in thresholds.values()):
+    is_same_mode = all(arm.course.get("training_sharpness") == arm.course.get(f"sharpness_{DSGD}") for arm in arms)
+    if is_same_mode and not is_rescaled and (len(arms) > 1 or not is_final):  # the threshold is that of training mode
+        thresholds = {place: point.mean.estimate for place, point in _points(arms, "threshold").items()}
         style = DOTTED if len(arms) == 1 else DOTTED | {"linestyle": "", "marker": "_", "markersize": 24}
-        axes.plot([*thresholds], floats([*thresholds.values()]), label=label, **style)
-    axes.set(title="Sharpness" + " at the end" * (len(arms) > 1), ylabel=ylabel)
-    if len(arms) > 1 and axes.dataLim.y0 > 0:  # one wide interval would flatten a linear axis
+        if any(0 < (threshold or 0.0) < top for threshold in thresholds.values()):
+            axes.plot([*thresholds], floats([*thresholds.values()]), label="stability threshold", **style)
+    axes.set(title="Sharpness" + " at the end" * is_final, ylabel=fill(f"top Hessian eigenvalue{scale_of(arms)}", 24))
+    if is_final and axes.dataLim.y0 > 0:  # one wide interval would flatten a linear axis
         axes.set(yscale="log", ylim=(axes.dataLim.y0 / 1.2, 1.2 * top))
         plain_log_ticks(axes)
     elif top > 0:
         axes.set_ylim(min(0.0, axes.dataLim.y0), 1.04 * top)
-    return caption
+    return f"Where SAM explains the sharpness of {common_name(arms)}, the SAM twin agrees with it."
 
 
 def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
-    for place, arm in enumerate(arms):
-        label = ", ".join(_parts(arm).values()) if len(arms) > 1 else ""
+    for place, (arm, parts) in enumerate(zip(arms, _parts(arms), strict=True)):
+        label = ", ".join(parts.values()) if len(arms) > 1 else ""
         label = f"{place + 1}: {label}" if _are_numbered(arms) else label
         points = {math.log2(by): _point(arm, f"shrunk_{by}") for by in DIVISORS}
         _curve(axes, points, _uncoloured(place, label, (4 + place, ASTERISK, 45)), 100.0, band=len(arms) == 1)
     axes.set_xticks([*map(math.log2, DIVISORS)], [f"1/{by}" if by > 1 else "1" for by in DIVISORS])
     axes.set_xlabel("scale of the deviations")
     _in_percent(axes, "Shrinking deviations")
-    _, when = middle_in_words(arms)
     return (
-        f"The fraction explained on the common loss, {when}, with the replicas moved towards the "
+        "The fraction explained on the common loss at one step, with the replicas moved towards the "
         "averaged model. For a smooth loss the theorem says that it tends to 100 %."
     )
 
@@ -217,40 +211,46 @@ def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
     return "On sharded data, the gradient difference is the sum of these three vectors."
 
 
-def _regulariser(axes: Axes, arms: Sequence[Arm]) -> str:
-    for place, series in enumerate(grouped(arms, setting_of).values()):
-        first = series[0]
-        for colour, (label, (name, power)) in enumerate(REGULARISERS.items()):
-            _curve(axes, _over_batches(series, name), _setting_style(colour, label, first, place))
-            if value_of(first, power).n and not first.settings:  # a sweep's legend has no room for it
-                measured = hundredths(value_of(first, power)).replace("-", "−")
-                axes.plot([], [], color=INK, linestyle="", label=f"exponent {measured}")
-        if points := _over_batches(series, "regulariser"):
-            smallest, exponent = min(points), linear_theory(first, arms)
-            (start,) = floats([points[smallest].mean.estimate])
-            theory = [start * (total / smallest) ** exponent for total in points]
-            axes.plot([*points], theory, label="" if place else f"D-SGD in linear theory: {exponent:g}", **DOTTED)
+def _regularisers(trends: Sequence[Trend], axes: Axes, arms: Sequence[Arm]) -> str:
+    for place, trend in enumerate(trends):
+        regularisers = {own_label(arms): REGULARISER}
+        if trend.changes_centralized:
+            regularisers["centralized"] = CENTRALIZED_REGULARISER
+        for colour, (label, name) in enumerate(regularisers.items()):
+            if not (by_seed := trend.regularisers(name)):
+                continue
+            means = [trend.mean(arm, name) for arm in trend.fitted.arms]
+            points = map(Point, means, zip(*by_seed, strict=True))
+            if len(trends) == 1:  # a sweep's legend has no room for it
+                label += f": exponent {hundredths(trend.power(name)).replace('-', '−')}"
+            _curve(axes, _along(trend.fitted.positions, points), _trend_style(colour, label, trends, place))
+        is_iid = "common_share" not in trend.arms[0].values
+        if trend.axis == BATCH and is_iid and trend.power().n:
+            totals, exponent = trend.fitted.positions, trend.linear_theory
+            (start,) = floats([trend.mean(trend.fitted.arms[0]).estimate])
+            theory = [start * (total / totals[0]) ** exponent for total in totals]
+            axes.plot(totals, theory, label="" if place else f"linear theory: exponent {exponent:g}", **DOTTED)
     axes.set(title="Regularisers", ylabel="added loss", yscale="log")
-    _mark_batches(axes, arms)
+    _mark_positions(axes, trends)
     return (
-        "D-SGD's regulariser is the mean rise of the loss under SAM's perturbations, and centralized SGD's is "
-        "lr / (4 B) times the gradient variance. Linear theory holds on IID data and far below the stability "
-        "threshold, where gradient noise alone separates the replicas."
+        "The regulariser is the mean rise of the loss under SAM's perturbations, as a geometric mean over the seeds. "
+        "Any linear theory holds far below the stability threshold, where gradient noise alone separates the replicas."
     )
 
 
-def _flattening(axes: Axes, arms: Sequence[Arm]) -> str:
-    for place, series in enumerate(grouped(arms, setting_of).values()):
-        first = series[0]
-        _curve(axes, _over_batches(series, RATIO), _setting_style(0, "D-SGD", first, place))
-        twin = _setting_style(2, "SAM twin", first, place) | {"markerfacecolor": "none"}
-        _curve(axes, _over_batches(series, f"compared_ratio_{first.twins[1]}"), twin)
+def _ratios(trends: Sequence[Trend], axes: Axes, arms: Sequence[Arm]) -> str:
+    for place, trend in enumerate(trends):
+        own = (_point(arm, f"compared_ratio_{DSGD}") for arm in trend.arms)
+        _curve(axes, _along(trend.positions, own), _trend_style(0, own_label(arms), trends, place))
+        twin = (_point(arm, f"compared_ratio_{arm.twins[1]}") for arm in trend.arms)
+        style = _trend_style(2, "SAM twin", trends, place) | {"markerfacecolor": "none"}
+        _curve(axes, _along(trend.positions, twin), style)
     axes.axhline(1, **DOTTED)
-    axes.set(title="Flattening (up is flatter)", ylabel=f"sharpness / {reference_label(arms)}", yscale="log")
+    axes.set(title="Sharpness ratio (below 1 is flatter)", ylabel=f"sharpness / {reference_label(arms)}", yscale="log")
     bottom, top = axes.get_ylim()
-    sharpest, flattest = max(top, 1.1), min(bottom, 0.45)  # a negligible flattening must look small
-    axes.set_ylim(sharpest, flattest)
-    _mark_batches(axes, arms)
+    flattest, sharpest = min(bottom, 0.45), max(top, 1.1)  # a negligible flattening must look small
+    axes.set_ylim(flattest, sharpest)
+    _mark_positions(axes, trends)
     if sharpest < 10 * flattest:
         axes.set_yticks([tick for tick in RATIO_TICKS if flattest < tick < sharpest])
     return (
@@ -258,33 +258,42 @@ def _flattening(axes: Axes, arms: Sequence[Arm]) -> str:
     )
 
 
-SCALING_PANELS = (_regulariser, _flattening)
-
-
-def _setting_style(colour: int, label: str, arm: Arm, place: int) -> dict[str, Any]:
-    """Return a model's style, with the marker and the dashes of a swept setting."""
-    if not arm.settings:
+def _trend_style(colour: int, label: str, trends: Sequence[Trend], place: int) -> dict[str, Any]:
+    """Return a model's style, with the marker and the dashes of one of several trends."""
+    if len(trends) == 1:
         return model_style(colour, label)
     marks = {"marker": (6 + place, STAR, 0), "markersize": 8, "linestyle": DASHES[place % len(DASHES)]}
-    return model_style(colour, f"{setting_of(arm)}: {label}") | marks
+    return model_style(colour, f"{place_text(trends[place].place)}: {label}") | marks
 
 
-def _over_batches(series: Sequence[Arm], name: str) -> dict[float, Point]:
-    """Return the points of a value that a logarithmic axis can hold, by total batch size."""
-    points = {float(arm.batch): _on_log_axis(_point(arm, name)) for arm in series}
-    return {total: point for total, point in points.items() if point.mean.estimate and point.mean.estimate > 0}
+def _along(positions: Sequence[float], points: Iterable[Point]) -> dict[float, Point]:
+    """Return the points that a logarithmic axis can hold, by their positions."""
+    kept: dict[float, Point] = {}
+    for position, point in zip(positions, points, strict=True):
+        while position in kept:  # two graphs may have one spectral gap
+            position = math.nextafter(position, math.inf)
+        if (point.mean.estimate or 0.0) > 0:
+            kept[position] = _on_log_axis(point)
+    return kept
 
 
-def _mark_batches(axes: Axes, arms: Sequence[Arm]) -> None:
-    """Mark the batch sizes, with their learning rates unless these differ between the settings."""
+def _mark_positions(axes: Axes, trends: Sequence[Trend]) -> None:
+    """Mark the swept numbers, with their graphs, or with their learning rates unless these differ between trends."""
     plain_log_ticks(axes)
     axes.set_xscale("log")
-    labels = {float(arm.batch): str(arm.batch) for arm in arms}
-    if rates := common_rates(arms):
-        labels = {float(total): f"{total}\nlr {lr:.3g}" for total, lr in rates.items()}
-    axes.set_xticks([*labels], [*labels.values()])
+    axis = trends[0].axis
+    remarks: dict[float, set[str]] = {}
+    for trend in trends:
+        for position, arm in zip(trend.positions, trend.arms, strict=True):
+            remark = str(arm.settings[arm.graph_setting]) if axis == GAP else f"lr {arm.lr:.3g}"
+            remarks.setdefault(position, set()).add(remark)
+    labels = []
+    for position, texts in remarks.items():
+        number = f"{position:.3g}" if isinstance(position, float) else str(position)
+        labels.append(f"{number}\n{min(texts)}" if axis in (BATCH, GAP) and len(texts) == 1 else number)
+    axes.set_xticks([*remarks], labels)
     axes.set_xticks([], minor=True)
-    axes.set_xlabel("total batch size")
+    axes.set_xlabel(axis)
 
 
 def _on_log_axis(point: Point) -> Point:
@@ -306,15 +315,18 @@ def _in_percent(axes: Axes, title: str) -> None:
     axes.set_ylim(1.1 * lowest, 105)
 
 
-def _parts(arm: Arm) -> dict[str, str]:
-    """Return the texts that tell an arm from the others, by what they are."""
-    batches = {"total batch size": str(arm.batch), "learning rate": f"lr {arm.lr:g}"} if has_batches([arm]) else {}
-    return {name: str(value) for name, value in arm.settings.items()} | batches
+def _parts(arms: Sequence[Arm]) -> list[dict[str, str]]:
+    """Return the texts that tell each arm from the others, by what they are."""
+    parts = []
+    for arm, place in zip(arms, places_of(arms), strict=True):
+        rate = {"learning rate": f"lr {arm.lr:g}"} if BATCH in place else {}
+        parts.append({name: str(value) for name, value in place.items()} | rate)
+    return parts
 
 
 def _are_numbered(arms: Sequence[Arm]) -> bool:
     """True if the names of the arms are too many or too long for an axis."""
-    return len(arms) > 12 or (len(arms) > 1 and any(len(", ".join(_parts(arm).values())) > 24 for arm in arms))
+    return len(arms) > 12 or (len(arms) > 1 and any(len(", ".join(parts.values())) > 24 for parts in _parts(arms)))
 
 
 def _name_arms(axes: Axes, arms: Sequence[Arm], room: int) -> None:
@@ -323,12 +335,12 @@ def _name_arms(axes: Axes, arms: Sequence[Arm], room: int) -> None:
         axes.set_xticks(places, [str(place + 1) for place in places])
         axes.set(xlabel="setting, in the order of the table", xlim=(-0.5, len(arms) - 0.5))
         return
-    texts = [[*_parts(arm).values()] for arm in arms]
+    texts = [[*parts.values()] for parts in _parts(arms)]
     if len(arms) * (1 + max(len(text) for some in texts for text in some)) <= room + 8:
         axes.set_xticks(range(len(arms)), map("\n".join, texts), fontsize=9)
     else:
         axes.set_xticks(range(len(arms)), map(", ".join, texts), fontsize=9, rotation=35, ha="right")
-    axes.set(xlabel=", ".join(_parts(arms[0])), xlim=(-0.5, len(arms) - 0.5))
+    axes.set(xlabel=", ".join(_parts(arms)[0]), xlim=(-0.5, len(arms) - 0.5))
 
 
 def _point(arm: Arm, name: str) -> Point:

@@ -1,19 +1,16 @@
-"""Measure D-SGD's final model against its rivals and its fair twin, paired by seed and by test example.
-
-The values of `findings` compare with the fair twin, over seeds alone and at the trained scale. The values added here
-are those that the answer uses.
-"""
+"""Measure D-SGD's final model against its rivals and its twins, paired by seed and by test example."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 
 import numpy as np
 
 from dsgd.statistics import Interval
+from dsgd.study.equivalence.failures import failed_models
 from dsgd.study.equivalence.findings import (
     CURVES,
     DSGD,
@@ -46,17 +43,27 @@ UNSEEN = 3  # the rule of three: what no test example shows may still concern th
 
 @dataclass(frozen=True)
 class _Model:
-    """A model's histories by seed, and its `owner` in their columns: a twin, or `DSGD` for a run's own model."""
+    """A model's histories by seed, and its `owner` in their columns: a twin, or `DSGD` for a run's own model.
+
+    The seeds that are `left_out` have no sharpness. That of a collapsed model says nothing of flatness.
+    """
 
     histories: Mapping[int, History]
     owner: str = DSGD
+    left_out: Collection[int] = ()
 
     def final(self, quantity: str) -> BySeed:
         column = column_of(quantity, self.owner)
         return {seed: history[-1].get(column) for seed, history in self.histories.items()}
 
     def sharpness(self, scale: str) -> BySeed:
-        return self.final("fixed_sharpness" if scale in RESCALED else "sharpness")
+        finals = self.final("fixed_sharpness" if scale in RESCALED else "sharpness")
+        return {seed: value for seed, value in finals.items() if seed not in self.left_out}
+
+    def least_loss(self, seed: int) -> float | None:
+        """Return the lower of the final training and test loss: overfitting raises one, and noisy labels the other."""
+        losses = (self.final(quantity).get(seed) for quantity in ("train_loss", "test_sample_loss"))
+        return min((loss for loss in losses if loss is not None), default=None)
 
     def example_scores(self, measure: str, seeds: Iterable[int]) -> np.ndarray:
         """Return the accuracy or loss on each test example, (seeds, examples)."""
@@ -83,20 +90,26 @@ def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mappin
 
     references = {name: by_factor[factor] for name, factor in factors.items()} | {FAIR_TWIN: twin}
     models = {name: _Model(histories, name) for name in (DSGD, *arm.twins[1:])} | references
-    arm = replace(arm, scale=_common_scale(models.values()))
+    arm = replace(arm, scale=_common_scale(models.values()), failed=_failed_seeds(arm, models))
+    # Where no model has trained, as in a short trial, all keep their numbers.
+    untrained = untrained_seeds(arm)
+    for name, failed in arm.failed.items():
+        models[name] = replace(models[name], left_out={*failed} - untrained)
+
     for name, model in models.items():
         for split in ("test", "train"):
             arm = _with_value(arm, f"{split}_accuracy_{name}", model.final(f"{split}_accuracy"), of_fractions)
             arm = _with_value(arm, f"{split}_loss_{name}", model.final(f"{split}_loss"), interval)
-        arm = _with_value(arm, f"sharpness_{name}", model.final("sharpness"), of_positive)
+        arm = _with_value(arm, f"sharpness_{name}", model.sharpness("trained"), of_positive)
         arm = _with_value(arm, f"compared_sharpness_{name}", model.sharpness(arm.scale), of_positive)
         if name != reference_of(arm):
-            ratios = _sharpness_ratios(model, references[reference_of(arm)], arm.scale)
+            ratios = _sharpness_ratios(model, models[reference_of(arm)], arm.scale)
             arm = _with_value(arm, f"compared_ratio_{name}", ratios, of_positive)
-    for name, model in references.items():
-        arm = _with_differences(arm, models[DSGD], name, model)
         arm = _with_curves(arm, name, model)
+    for name in (*references, arm.twins[1]):
+        arm = _with_differences(arm, models[DSGD], name, models[name])
 
+    twin = models[FAIR_TWIN]
     of_dsgd = _sharpness_ratios(models[DSGD], twin, arm.scale)
     of_sam = _sharpness_ratios(models[arm.twins[1]], twin, arm.scale)
     seeds = [seed for seed in of_dsgd if seed in of_sam]
@@ -107,6 +120,26 @@ def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mappin
 def reference_of(arm: Arm) -> str:
     """Return the name of the model with which the answer compares D-SGD at the same learning rate."""
     return SAME_RATE if SAME_RATE in arm.rivals else FAIR_TWIN
+
+
+def peers_of(arm: Arm) -> tuple[str, ...]:
+    """Return the names of the three models that the answer is about."""
+    return DSGD, reference_of(arm), arm.twins[1]
+
+
+def untrained_seeds(arm: Arm) -> set[int]:
+    """Return the seeds in which all three of them failed to train."""
+    return set.intersection(*({*arm.failed.get(model, ())} for model in peers_of(arm)))
+
+
+def _failed_seeds(arm: Arm, models: Mapping[str, _Model]) -> dict[str, tuple[int, ...]]:
+    failed: dict[str, tuple[int, ...]] = {}
+    for seed, history in models[DSGD].histories.items():
+        if initial := history[0].get(column_of("test_sample_loss", DSGD)):
+            losses = {name: model.least_loss(seed) for name, model in models.items()}
+            for name in failed_models(initial, losses, peers_of(arm)):
+                failed[name] = (*failed.get(name, ()), seed)
+    return failed
 
 
 def ratio_change(first: Arm, last: Arm, name: str = f"compared_ratio_{DSGD}") -> Interval:
@@ -140,8 +173,6 @@ def _common_scale(models: Iterable[_Model]) -> str:
 
 
 def _with_value(arm: Arm, name: str, numbers: BySeed, mean: Mean) -> Arm:
-    if name in arm.values:
-        return arm
     by_seed = {seed: values | {name: numbers.get(seed)} for seed, values in arm.by_seed.items()}
     return replace(arm, values=arm.values | {name: mean(numbers.values())}, by_seed=by_seed)
 
@@ -153,7 +184,9 @@ def _with_differences(arm: Arm, dsgd: _Model, name: str, other: _Model) -> Arm:
 
         in_test = _differences(dsgd, other, f"test_{measure}")
         mean: Mean = paired_interval
-        if in_test:
+        if other.owner not in (DSGD, CENTRALIZED):  # its scores on single examples are not recorded
+            mean = training_interval
+        elif in_test:
             by_example = dsgd.example_scores(measure, in_test) - other.example_scores(measure, in_test)
             unseen = UNSEEN / arm.test_examples if measure == "accuracy" else 0.0
             mean = partial(difference_interval, error=error_of_test_set(by_example, arm.test_examples), unseen=unseen)
@@ -188,6 +221,8 @@ def _with_curves(arm: Arm, name: str, model: _Model) -> Arm:
         curve = f"{prefix}_{name}"
         by_step: dict[int, list[float]] = {}
         for seed, history in model.histories.items():
+            if quantity == "sharpness" and seed in model.left_out:
+                continue
             for row in history:
                 if row.get(column) is not None:
                     by_seed[seed].setdefault(curve, {})[row["step"]] = row[column]

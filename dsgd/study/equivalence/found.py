@@ -2,35 +2,37 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Mapping, Sequence
-from dataclasses import InitVar, asdict, dataclass, field, replace
+import math
+from dataclasses import InitVar, asdict, dataclass, field
 from pathlib import Path
-from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from dsgd._imports import import_pandas
-from dsgd.errors import KnobError
-from dsgd.reports.display import element, next_html, next_lines
+from dsgd._pickles import restore_fields
+from dsgd.errors import KnobError, bad_value
+from dsgd.reports.display import element, next_html
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
 from dsgd.reports.pages import Table, inline, template
 from dsgd.reports.paper import ENDINGS, check_ending, drawn
+from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_folder import jsonable
 from dsgd.study.analysis.figure import finished_figure
 from dsgd.study.analysis.keys import Key
 from dsgd.study.analysis.results import Results
-from dsgd.study.equivalence.answer import BATCH_QUESTION, QUESTION, sentences_of
+from dsgd.study.equivalence.answer import sentences_of
 from dsgd.study.equivalence.assumptions import TITLES
-from dsgd.study.equivalence.clauses import INTERVAL
+from dsgd.study.equivalence.clauses import WIDTH
 from dsgd.study.equivalence.comparison_figure import draw_comparison
 from dsgd.study.equivalence.curves import panels_of, save_curves
-from dsgd.study.equivalence.figure import SCALING_PANELS, draw_figure, figure_of
+from dsgd.study.equivalence.figure import draw_figure, figure_of, scaling_panels
 from dsgd.study.equivalence.findings import MISSING, Arm
 from dsgd.study.equivalence.plan import Total
-from dsgd.study.equivalence.tables import batch_table, overviews_of, quantities_of
+from dsgd.study.equivalence.screen import screen_of
+from dsgd.study.equivalence.tables import common_name, lines_of_table, models_table, quantities_of, settings_table
+from dsgd.study.equivalence.trends import trends_of
 from dsgd.study.report import prose
 
 if TYPE_CHECKING:
@@ -39,42 +41,37 @@ if TYPE_CHECKING:
     from dsgd.study.analysis.figure import Plotted
 
 FIGURE, CURVES, COMPARISON, SCALING = "answer.svg", "accuracy.svg", "comparison.svg", "scaling.svg"
-# The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
-NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 # The stored findings name the command's options. A display in Python names the keywords.
 KEYWORDS = {
     "--seeds ": "seeds=",
     "=average_second_moments": '="average_second_moments"',
     "--rate scaled": 'rate="scaled"',
-    "--points": "points=",
     "--examples": "examples=",
-    "--lr-factors": "lr_factors=",
     "--no-baseline (in Python, baseline=False)": "baseline=False",
     "--borrow-preconditioner (in Python, borrow_preconditioner=True)": "borrow_preconditioner=True",
 }
 BREAKS = "Assumptions of the theorem that this run breaks"
 BREAKS_NONE = "This run breaks none of the theorem's assumptions that dsgd checks."
-SAM_TWIN = "The SAM twin is one model that takes its gradients at weights perturbed like D-SGD's replicas."
-WIDTH = 100
-NO_BREAK = "\N{NO-BREAK SPACE}"
+QUESTION = "Is {} flatter or more accurate than centralized training, and does SAM explain the difference?"
 
 
 @dataclass(frozen=True, repr=False)
 class Found:
     """The result of `dsgd.equivalence`: how D-SGD compares with centralized training and SAM.
 
-    Printing it shows the answer, the main numbers and the broken assumptions.
+    Printing it shows the answer, one table and the caveats, on one screen.
 
     Attributes:
-        answer: The answer in at most four sentences.
+        answer: The answer in a few sentences.
         setting: One line that names the dataset, model, graph, n and steps.
         assumptions: The theorem's assumptions that the run breaks, by name, each with an explanation.
         arms: An `Arm` for each total batch size. In a sweep, each key is a `Key` of the swept settings, followed by
             `batch` if there are several batch sizes: `Key(n=8, batch=64)`.
-        power: The scaling exponent of SAM's regulariser in the batch size, with its confidence interval; None without
-            several batch sizes. In a sweep, each arm has its setting's exponent as `values["power"]`.
+        power: The scaling exponent of SAM's regulariser, with its confidence interval: in the total batch size, or else
+            in the swept number. It is None without such a trend. With several trends, each arm has its own exponents,
+            such as `values["power_in_n"]`, and that of the first axis as `values["power"]`.
         table: All numbers with their confidence intervals.
-        notes: Caveats about these numbers.
+        notes: The report's notes. They begin with the `caveats`, which change how the answer reads.
         folder: The folder with the runs and report.html; None without `out`.
 
     >>> import dsgd
@@ -102,12 +99,15 @@ class Found:
     runs: InitVar[Results | None] = None
     """The D-SGD runs in the folder, for `dsgd.plot_landscapes` and `dsgd.plot_spectra`."""
     scaling: Figure | None = field(default=None, kw_only=True)
-    """The figure of `plot_scaling`, as SVG; None without several batch sizes."""
+    """The figure of `plot_scaling`, as SVG; None without a trend."""
+    caveats: list[str] = field(default_factory=list, kw_only=True)
     _has_sampled_curves: bool = field(default=False, kw_only=True)
 
     def __post_init__(self, runs: Results | None) -> None:
         # The runs hold the user's model and data, which `asdict` must not copy, and pickle may be unable to.
         vars(self)["runs"] = runs
+
+    __setstate__ = restore_fields
 
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"runs": None}
@@ -121,7 +121,6 @@ class Found:
 
     def summary(self) -> dict[str, Any]:
         """Return the findings as plain values, as `dsgd equivalence --json` prints them."""
-        overviews = [str(table).rpartition("\n\n")[0] for table in overviews_of([*self.arms.values()])]
         found: dict[str, Any] = jsonable(
             {
                 "answer": self.answer,
@@ -130,14 +129,12 @@ class Found:
                 "arms": [asdict(arm) for arm in self.arms.values()],
                 "power": None if self.power is None else asdict(self.power),
                 "table": [self.table.columns, *self.table.rows],
-                "overview": "\n\n".join(overviews).replace("−", "-"),
+                "overview": "\n".join(lines_of_table(self._main_table(WIDTH))),
+                "caveats": self.caveats,
                 "notes": self.notes,
                 "folder": self.folder,
             }
         )
-        if self.scaling:
-            lines, _, caption = str(batch_table([*self.arms.values()])).rpartition("\n\n")
-            found["batch_table"] = f"{lines}\n{fill(caption, WIDTH)}".replace("−", "-")
         for arm in found["arms"]:
             del arm["_main_table"]  # the table has its rows
         return found
@@ -164,7 +161,7 @@ class Found:
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def plot(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Plot the fraction that SAM explains, and the sharpness during training or, with `batches`, by batch size.
+        """Plot the fraction that SAM explains, and the sharpness: during training, or for each of several arms.
 
         Args:
             out: A PDF, SVG or PNG file to write.
@@ -202,22 +199,31 @@ class Found:
         """
         return finished_figure(draw_comparison([*self.arms.values()], ax), out, ax)
 
-    def plot_scaling(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Plot the regularisers of D-SGD and centralized SGD, and D-SGD's flattening, over the total batch size.
+    def plot_scaling(
+        self, *, over: str | None = None, out: str | Path | None = None, ax: Plotted | None = None
+    ) -> Plotted:
+        """Plot the regularisers of D-SGD and centralized SGD, and D-SGD's sharpness ratio, over a swept number.
 
         Args:
+            over: "total batch size", "spectral gap", or a swept setting such as "n"; by default the answer's first.
             out: A PDF, SVG or PNG file to write.
-            ax: A sequence of two matplotlib axes to draw on.
+            ax: A sequence of two matplotlib axes to draw on, or one if no regulariser was measured.
 
         Returns:
             The matplotlib figure, or `ax` if it was given.
 
         Raises:
-            ValueError: The equivalence has only one batch size.
+            ValueError: The equivalence has no such trend.
         """
-        if self.scaling is None:
-            raise KnobError("batches", "got one batch size; expected several, as in batches=[128, 1024]")
-        return finished_figure(draw_figure([*self.arms.values()], ax, SCALING_PANELS), out, ax)
+        arms = [*self.arms.values()]
+        trends = trends_of(arms)
+        if not trends:
+            wanted = "several, as in batches=[128, 1024], or a swept number or graph, as in n=[4, 16]"
+            raise KnobError("batches", f"got one batch size; expected {wanted}")
+        axis = next(iter(trends)) if over is None else over
+        if axis not in trends:
+            raise bad_value("over", over, " or ".join(map(repr, trends)))
+        return finished_figure(draw_figure(arms, ax, scaling_panels(trends[axis])), out, ax)
 
     def save(self, path: str | Path) -> None:
         """Write the main tables, or the figure of `plot`.
@@ -229,9 +235,7 @@ class Found:
         if file.suffix.lower() in ENDINGS:
             figure_of([*self.arms.values()], file)
             return
-        tables = overviews_of([*self.arms.values()])
-        if self.scaling:
-            tables.append(batch_table([*self.arms.values()]))
+        tables = [settings_table([*self.arms.values()]), models_table([*self.arms.values()])]
         if file.suffix.lower() == ".tex":
             write_atomically(file, "\n\\medskip\n\n".join(table.latex() for table in tables))
         else:
@@ -248,17 +252,14 @@ class Found:
         figures = {SCALING: self.scaling, COMPARISON: self.comparison, CURVES: self.curves, FIGURE: self.figure}
         return {name: figure for name, figure in figures.items() if figure}
 
-    @property
-    def _batch_table(self) -> Table | None:
-        """Return the short table below the answer, with its heads on one line; None without several batch sizes."""
-        if self.scaling is None:
-            return None
-        table = batch_table([*self.arms.values()])
-        return Table("By batch size", [" ".join(head).strip() for head in table.heads], table.rows, table.notes[0])
+    def _main_table(self, width: float = math.inf) -> PaperTable:
+        """Return the table below the answer, with a row for each model of a single arm, or else for each arm."""
+        arms = [*self.arms.values()]
+        return models_table(arms) if len(arms) == 1 else settings_table(arms, width)
 
     @property
     def _question(self) -> str:
-        return BATCH_QUESTION if self.scaling else QUESTION
+        return QUESTION.format(common_name([*self.arms.values()]))
 
     def _next_calls(self) -> list[str]:
         if not any(arm.values for arm in self.arms.values()):
@@ -271,30 +272,25 @@ class Found:
     def _python_summary(self) -> dict[str, Any]:
         return self.summary() | {
             "answer": _with_keywords(self.answer),
-            "assumptions": {name: _with_keywords(why) for name, why in self.assumptions.items()},
-            "notes": [*map(_with_keywords, self.notes)],
+            "caveats": [*map(_with_keywords, self.caveats)],
         }
 
     def __repr__(self) -> str:
-        return _text(self._python_summary(), self._next_calls())
+        return screen_of(self._python_summary(), self._next_calls())
 
     def _repr_html_(self) -> str:
         """Return answer, figures and tables for notebooks."""
-        summary = self._python_summary()
-        parts = [f"<p>{element('b', summary['answer'])}</p>"]
-        if self._batch_table:
-            parts.append(self._batch_table._repr_html_())
-        parts.append(element("p", f"{SAM_TWIN} {self.setting}"))
+        parts = [f"<p>{element('b', _with_keywords(self.answer))}</p>", self._main_table()._html()]
+        parts += [element("p", text) for text in (self.setting, *map(_with_keywords, self.caveats))]
         first, *others = self._figures.values()
         parts.append(first._repr_html_())
         for figure in others:  # Jupyter puts a long output into a small box
             parts.append(f"<details>{element('summary', figure.title)}{figure._repr_html_()}</details>")
-        parts += [replace(table, notes=())._html() for table in overviews_of([*self.arms.values()])]
-        if not self.assumptions:
-            parts.append(element("p", BREAKS_NONE))
-        for title, items in ((BREAKS, _broken(summary)), ("Notes", summary["notes"])):
+        broken = [f"{TITLES.get(name, name)}: {why}" for name, why in self.assumptions.items()]
+        for title, items in ((BREAKS, broken), ("Notes", self.notes[len(self.caveats) :])):
             if items:
-                parts.append(f"<p>{title}:</p><ul>{''.join(element('li', item) for item in items)}</ul>")
+                entries = "".join(element("li", _with_keywords(item)) for item in items)
+                parts.append(f"<details>{element('summary', title)}<ul>{entries}</ul></details>")
         if self.folder:
             parts.append(element("p", f"Report: {Path(self.folder, 'report.html')}"))
         return "".join(parts) + next_html(self._next_calls())
@@ -303,7 +299,9 @@ class Found:
         """Return the report as one HTML page."""
         words = {"question": self._question, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
         is_decided = all(arm.seeds and not arm.seeds_needed for arm in self.arms.values())
-        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "batch_table": self._batch_table}
+        table = self._main_table()
+        main = Table("The main numbers", [" ".join(head).strip() for head in table.heads], table.rows, table.notes[0])
+        answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "main_table": main}
         figures = inline([*self._figures.values()])
         return without_controls(template("equivalence.html.j2").render(found=self, drawn=figures, **answer, **words))
 
@@ -314,7 +312,7 @@ class Found:
         parts = [
             f"# {self._question}",
             f"**{prose(self.answer)}**",
-            *([self._batch_table._displayed().markdown().rstrip()] if self._batch_table else []),
+            self._main_table().markdown().rstrip(),
             *(f"![{figure.title}]({name})" for name, figure in self._figures.items()),
             plain(self.setting),
             *([f"## {BREAKS}", "\n".join(broken)] if broken else [BREAKS_NONE]),
@@ -326,55 +324,7 @@ class Found:
         return "\n\n".join(parts) + "\n"
 
 
-def _wrapped(sentence: str) -> str:
-    """Break a sentence into lines, but not between a number and its unit or interval."""
-    glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
-    return fill(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ").replace(NO_BREAK, " ")
-
-
-def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str:
-    """Format a summary for the terminal. `code_options`, such as --model, are for the commands that it suggests."""
-    commands = []
-    if (folder := summary["folder"]) and any(arm["values"] for arm in summary["arms"]):
-        place = f"./{folder}" if str(folder).startswith("-") else str(folder)
-        commands = [shlex.join(["dsgd", name, place, *code_options, *options]) for name, options in NEXT.items()]
-    return _text(summary, commands)
-
-
 def _with_keywords(text: str) -> str:
     for option, keyword in KEYWORDS.items():
         text = text.replace(option, keyword)
     return text
-
-
-def _broken(summary: Mapping[str, Any]) -> list[str]:
-    return [f"{TITLES.get(name, name)}: {why}" for name, why in summary["assumptions"].items()]
-
-
-def _overview(summary: Mapping[str, Any]) -> str:
-    """Return the main numbers of a summary, or the whole table of a stored one that has no `overview`."""
-    if "overview" in summary:
-        return summary["overview"]
-    widths = [max(map(len, column)) for column in zip(*summary["table"], strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in summary["table"])
-
-
-def _text(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
-    def listed(title: str, items: list[str]) -> str:
-        return "\n".join([f"{title}:", *(fill(f"- {item}", WIDTH, subsequent_indent="  ") for item in items)])
-
-    broken = _broken(summary)
-    answer = "\n".join(map(_wrapped, sentences_of(summary["answer"])))
-    parts = [answer, summary["batch_table"]] if "batch_table" in summary else [answer]
-    parts += [f"{SAM_TWIN}\n{fill(summary['setting'], WIDTH)}", _overview(summary)]
-    parts.append(listed(BREAKS, broken) if broken else BREAKS_NONE)
-    if len(summary["notes"]) == 1:
-        parts.append(fill(f"Note: {summary['notes'][0]}", WIDTH, subsequent_indent="  "))
-    elif summary["notes"]:
-        parts.append(listed("Notes", summary["notes"]))
-    lines = next_lines(calls)
-    if folder := summary["folder"]:
-        lines.insert(0, f"report: {Path(folder, 'report.html')}")
-    if lines:
-        parts.append("\n".join(lines))
-    return "\n\n".join(parts)

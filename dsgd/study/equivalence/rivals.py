@@ -22,6 +22,7 @@ from dsgd.gradients.covariance import Isotropic, Replicas
 from dsgd.training import modifiers
 from dsgd.training.recipe.optimizers import AdamW, Optimizer, Sgd
 from dsgd.training.run import Run
+from dsgd.training.settings.registry import name_of
 from dsgd.training.validation.fit import sampler_of
 from topologies import Static, Topology
 
@@ -83,6 +84,11 @@ def draws_from_one_pool(run: Run) -> bool:
     """True if a step's total batch is drawn from all training examples without replacement."""
     sampler = sampler_of(run, run.task.data.load())
     return sampler.shards is None and sampler.weights is None
+
+
+def own_name(run: Run) -> str:
+    """Return the name of the run's algorithm in a sentence."""
+    return "D-SGD" if type(run.scheme) in ORDERS else name_of(run.scheme)
 
 
 def rival_name(run: Run) -> str:

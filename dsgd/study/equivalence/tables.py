@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
-from itertools import zip_longest
-from textwrap import wrap
 from typing import NamedTuple
 
 from dsgd.reports.pages import Table
 from dsgd.reports.paper_table import Entry, PaperTable
-from dsgd.statistics import Interval, log_slope
-from dsgd.study.equivalence.comparison import RATIO, SHARE, TWIN_RATIO, by_accuracy, diverged_seeds, same_rate_outcome
+from dsgd.statistics import Interval
+from dsgd.study.equivalence.clauses import place_text
+from dsgd.study.equivalence.comparison import RATIO, SHARE, TWIN_RATIO, by_accuracy, same_rate_outcome
 from dsgd.study.equivalence.final_models import RESCALED, reference_of
 from dsgd.study.equivalence.findings import (
-    CENTRALIZED_POWER,
     CENTRALIZED_REGULARISER,
+    D_SGD,
     DIVISORS,
     DSGD,
     FAIR_TWIN,
@@ -30,25 +28,25 @@ from dsgd.study.equivalence.findings import (
     middle_in_words,
     value_of,
 )
-from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, Total
+from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED
 from dsgd.study.equivalence.power import most_feasible
+from dsgd.study.equivalence.trends import BATCH, REGULARISER, places_of, trend_through, trends_of
 
-Columns = dict[tuple[str, str], list[list[str]]]  # by the two lines of the head: each arm's lines
+Columns = dict[tuple[str, str], list[str]]  # by the two lines of the head: each row's cell
 
-ACCURACY_CAPTION = (
-    "The final models are tested on the whole test set. A difference is D-SGD's value minus the other model's, seed by "
-    "seed. Centralized training has D-SGD's learning rate, unless a factor such as ×2 multiplies it."
-)
-BRACKETS = "Brackets are 95 % confidence intervals over seeds."
 BOTH_ERRORS = "Brackets and ± are 95 % confidence intervals over seeds, for test differences also over test examples."
 CAPTION = (
-    "The gradient difference G_D − g is D-SGD's mean gradient minus the gradient at the averaged model. Twins are "
-    "single models trained on the replicas' mini-batches. The fair twin, the theorem's control, is D-SGD with exact "
-    "averaging, which for plain SGD is centralized training. The SAM twin also perturbs its weights with the replicas' "
-    "covariance; the SAM baseline knows only the spectrum of the graph. Sharpness is the largest Hessian eigenvalue, "
-    "at the end of training{scale}, on a sample whose error the intervals omit. {when}, that of the training loss is "
-    "compared with the stability threshold. No twin can follow D-SGD's mini-batch noise, so distances between models "
-    "say less than the sharpness."
+    "Sharpness is the final model's largest Hessian eigenvalue{scale}, without the seeds in which it failed to train. "
+    "A difference is {name}'s value minus the other model's. Centralized training has the same learning rate, unless "
+    "a factor such as ×2 multiplies it. The SAM twin is one model that takes its gradients at weights perturbed like "
+    "the replicas."
+)
+DETAILS = (
+    "The gradient difference G_D − g is the replicas' mean gradient minus the gradient at the averaged model. The "
+    "fair twin takes the replicas' steps with exact averaging, and the SAM baseline knows only the spectrum of the "
+    "graph. SAM's regulariser is the loss that its perturbations add. Centralized SGD's is (N − B) / (N − 1) · lr / "
+    "(4 B) times the gradient variance, for B of N examples. Gradients and sharpness are measured on one sample "
+    "without augmentation, whose error the intervals omit."
 )
 MODELS = {BASELINE: "SAM baseline", ANTITHETIC: "antithetic twin"}
 THE_FAIR_TWIN = "the fair twin"
@@ -60,15 +58,6 @@ SCALES = {
 }
 TERM_LABELS = {"sam_term": "SAM's term", "heterogeneity_term": "heterogeneity term", "remainder_term": "remainder"}
 ABSENT = "-"
-EXPONENT = "exponent of SAM's regulariser"
-EXPONENT_CAPTION = (
-    "The regulariser is the mean rise of the loss under SAM's perturbations, and the exponent is that of the batch "
-    "size. Linear theory holds only on IID data, far below the stability threshold."
-)
-BATCH_CAPTION = (
-    "D-SGD's regulariser is the loss that the replicas' spread adds, as in SAM. Centralized SGD's is lr / (4 B) times "
-    "the gradient variance, at the total batch size B. With the exponent p, a regulariser goes as B^p."
-)
 THEORY = "linear theory's exponent, far below the threshold"
 
 
@@ -104,6 +93,27 @@ def points(found: Interval) -> str:
     return _formatted(found, lambda value: f"{round(100 * value, decimals) or 0.0:+.{decimals}f}")
 
 
+def difference(found: Interval, measure: str) -> str:
+    """Format a difference of accuracies or losses, with enough digits to show if its interval excludes 0."""
+    estimate = found.estimate or 0.0
+    reach = found.half_width
+    if measure == "loss":
+        return f"{estimate:+.3g}" if reach is None else f"{estimate:+.3g} ± {reach:.3g}"
+    if reach is None:
+        return f"{round(100 * estimate, 1) or 0.0:+.1f} points"
+    decimals = 2 if round(100 * reach, 1) in (0, round(100 * abs(estimate), 1)) else 1
+    return f"{round(100 * estimate, decimals) or 0.0:+.{decimals}f} ± {100 * reach:.{decimals}f} points"
+
+
+def spanned(values: Sequence[Interval], text: Callable[[Interval], str]) -> str:
+    """Format one value with its interval, or the least and the greatest estimate of several; nothing for none."""
+    known = sorted((value for value in values if value.n), key=lambda value: value.estimate or 0.0)
+    if len(known) < 2:
+        return "".join(map(text, known))
+    least, greatest = (text(replace(value, lo=None, hi=None)) for value in (known[0], known[-1]))
+    return least if least == greatest else f"{least.split()[0]} to {greatest}"
+
+
 def _formatted(found: Interval, text: Callable[[float], str], unit: str = "") -> str:
     if found.estimate is None:
         return ABSENT
@@ -115,7 +125,7 @@ def _formatted(found: Interval, text: Callable[[float], str], unit: str = "") ->
 def models_of(arms: Sequence[Arm], antithetic: bool = False) -> dict[str, list[str]]:
     """Return the name that each model has in each arm, by its label. A model's place here gives its colour."""
     models = {
-        "D-SGD": [DSGD] * len(arms),
+        own_label(arms): [DSGD] * len(arms),
         reference_label(arms): [reference_of(arm) for arm in arms],
         "SAM twin": [arm.twins[1] for arm in arms],  # two replicas have another one than more
     }
@@ -126,6 +136,25 @@ def models_of(arms: Sequence[Arm], antithetic: bool = False) -> dict[str, list[s
             if antithetic or name != ANTITHETIC:
                 models[MODELS.get(name, f"twin {name}")] = [name] * len(arms)
     return models
+
+
+def common_name(arms: Sequence[Arm]) -> str:
+    """Return a name that suits each arm's algorithm."""
+    names = {arm.name for arm in arms}
+    return names.pop() if len(names) == 1 else "decentralized training"
+
+
+def own_label(arms: Sequence[Arm]) -> str:
+    """Return the label of the replicas' averaged model."""
+    return common_name(arms).removesuffix(" training")
+
+
+def model_in_words(arm: Arm, model: str) -> str:
+    """Name one of an arm's models in a sentence."""
+    names = {FAIR_TWIN: THE_FAIR_TWIN, CENTRALIZED: THE_FAIR_TWIN if has_separate_twin(arm) else arm.compared_with}
+    names |= {name: f"centralized training at {factor:g} times the rate" for name, factor in arm.rivals.items()}
+    names |= {DSGD: arm.name, reference_of(arm): arm.compared_with, arm.twins[1]: "the SAM twin"}
+    return names.get(model, f"the {MODELS.get(model, f'twin {model}')}")
 
 
 def other_rivals(arms: Sequence[Arm]) -> dict[str, str]:
@@ -159,174 +188,147 @@ def scale_of(arms: Sequence[Arm]) -> str:
     return SCALES[min(scales, default="plain")]
 
 
-def has_batches(arms: Sequence[Arm]) -> bool:
-    """True if each setting was trained at several total batch sizes."""
-    return "power" in arms[0].values
-
-
-def setting_of(arm: Arm) -> str:
-    """Format the swept settings of an arm, such as `topology=ring n=8`."""
-    return " ".join(f"{name}={value}" for name, value in arm.settings.items())
-
-
-def name_of(arm: Arm) -> str:
-    """Name an arm by its swept settings and, unless these identify it, by its total batch size."""
-    batch = f"total batch {arm.batch}" if has_batches([arm]) or not arm.settings else ""
-    return f"{setting_of(arm)} {batch}".strip()
-
-
-def batches_of(arm: Arm, arms: Sequence[Arm]) -> list[Arm]:
-    """Return the arms with this arm's setting, by ascending batch size."""
-    return [other for other in arms if other.settings == arm.settings]
-
-
-def rate_exponent(arm: Arm, arms: Sequence[Arm]) -> float:
-    """Return the exponent of the learning rate in the batch size, at an arm's setting: 1 for linear scaling."""
-    series = batches_of(arm, arms)
-    if len(series) < 2 or not all(other.lr for other in series):
-        return 0.0
-    return round(log_slope([float(other.batch) for other in series], [other.lr or 0.0 for other in series]), 6)
-
-
-def common_rates(arms: Sequence[Arm]) -> dict[Total, float | None] | None:
-    """Return the learning rate by total batch size; None if it differs between the settings."""
-    rates = {arm.batch: arm.lr for arm in arms}
-    return rates if all(rates[arm.batch] == arm.lr for arm in arms) else None
-
-
-def linear_theory(arm: Arm, arms: Sequence[Arm]) -> float:
-    """Return the exponent of lr² / batch size, over the batch sizes of an arm's setting."""
-    return 2 * rate_exponent(arm, arms) - 1
+def names_of(arms: Sequence[Arm]) -> list[str]:
+    """Name each arm by its swept settings and, unless these identify it, by its total batch size."""
+    return [place_text(place or {BATCH: arm.batch}) for arm, place in zip(arms, places_of(arms), strict=True)]
 
 
 class Quantity(NamedTuple):
-    """A row of the report: its label, its interval in each arm, their format, and True if the terminal shows it."""
+    """A row of the report: its label, its interval in each arm, and their format."""
 
     label: str
     intervals: list[Interval]
     text: Callable[[Interval], str]
-    is_main: bool
+
+
+def _all_models(arms: Sequence[Arm], antithetic: bool = False) -> dict[str, list[str]]:
+    return models_of(arms, antithetic) | {label: [name] * len(arms) for label, name in other_rivals(arms).items()}
 
 
 def quantities_of(arms: Sequence[Arm]) -> list[Quantity]:
     """Return the quantities that some arm has measured."""
     quantities = []
-    when, _ = middle_in_words(arms)
-    reference = reference_label(arms)
-    rivals = other_rivals(arms)
-    models = models_of(arms, antithetic=True) | {label: [name] * len(arms) for label, name in rivals.items()}
+    own, reference, when = own_label(arms), reference_label(arms), middle_in_words(arms)
+    models = _all_models(arms, antithetic=True)
 
-    def add(label: str, of: str | list[Interval], text: Callable[[Interval], str], is_main: bool = False) -> None:
+    def add(label: str, of: str | list[Interval], text: Callable[[Interval], str]) -> None:
         found = [value_of(arm, of) for arm in arms] if isinstance(of, str) else of
         if any(one.n for one in found):
-            quantities.append(Quantity(label, found, text, is_main))
+            quantities.append(Quantity(label, found, text))
 
-    def add_models(label: str, name: str, text: Callable[[Interval], str], main: Collection[str] = ()) -> None:
+    def add_models(label: str, name: str, text: Callable[[Interval], str]) -> None:
         for model, names in models.items():
-            found = [value_of(arm, f"{name}_{own}") for arm, own in zip(arms, names, strict=True)]
-            add(f"{label}: {model}", found, text, model in main)
+            found = [value_of(arm, f"{name}_{suffix}") for arm, suffix in zip(arms, names, strict=True)]
+            add(label.replace("MODEL", model), found, text)
 
-    def add_differences(label: str, name: str, text: Callable[[Interval], str], main: Collection[str] = ()) -> None:
-        for model, names in models.items():
-            found = [value_of(arm, f"{name}_vs_{own}") for arm, own in zip(arms, names, strict=True)]
-            add(label.format(model), found, text, model in main)
+    def add_test_losses() -> None:
+        add_models("test loss: MODEL", "test_loss", digits)
+        add_models(f"{own} minus MODEL, in test loss", "loss_difference_vs", digits)
 
-    tenths = partial(percent, decimals=1)
-    tested = ("D-SGD", reference, "SAM twin", *rivals)
     by_loss = not any(map(by_accuracy, arms))
-
-    def add_test_losses(main: Collection[str]) -> None:
-        add_models("test loss", "test_loss", digits, main)
-        add_differences("D-SGD minus {}, in test loss", "loss_difference", digits, [reference])
-
     if by_loss:
-        add_test_losses(tested)
-    add_models("test accuracy", "test_accuracy", tenths, () if by_loss else tested)
-    add_differences(
-        "D-SGD minus {}, in points", "accuracy_difference", points, () if by_loss else (reference, "fair twin")
-    )
-    add_models("training accuracy", "train_accuracy", tenths, () if by_loss else ("D-SGD", reference))
-    add_differences("D-SGD minus {}, in training points", "train_accuracy_difference", points)
+        add_test_losses()
+    add_models("test accuracy: MODEL", "test_accuracy", _tenths)
+    add_models(f"{own} minus MODEL, in points", "accuracy_difference_vs", points)
+    add_models("training accuracy: MODEL", "train_accuracy", _tenths)
+    add_models(f"{own} minus MODEL, in training points", "train_accuracy_difference_vs", points)
     if not by_loss:
-        add_test_losses(())
+        add_test_losses()
     explained = "gradient difference explained"
     for step in sorted({step for arm in arms for step in arm.course.get("share", ())}):
         add(f"{explained}, step {step}", [arm.course.get("share", {}).get(step, MISSING) for arm in arms], percent)
-    add(explained, "share", percent, True)
+    add(explained, "share", percent)
     for name, label in TERM_LABELS.items():
-        add(f"length over the gradient difference: {label}", name, hundredths, True)
-    add("cosine of SAM's term and the heterogeneity term", "cosine", hundredths, True)
-    add("explained on the common loss", "common_share", percent, True)
+        add(f"length over the gradient difference: {label}", name, hundredths)
+    add("cosine of SAM's term and the heterogeneity term", "cosine", hundredths)
+    add("explained on the common loss", "common_share", percent)
     common = " on the common loss" * any("common_share" in arm.values for arm in arms)
     for by in DIVISORS:
-        add(f"explained{common} {when}, deviations / {by}", f"shrunk_{by}", percent, by == DIVISORS[-1])
-    add_models("sharpness", "compared_sharpness", digits, [*models_of(arms), *rivals])
-    add_models(f"sharpness over {reference}", "compared_ratio", hundredths)
-    for label, name in rivals.items():
-        add(f"sharpness over {label}: D-SGD", f"sharpness_ratio_vs_{name}", hundredths)
-    if any(map(has_separate_twin, arms)):
-        add("sharpness over fair twin: D-SGD", TWIN_RATIO, hundredths)
-    add("D-SGD's sharpness ratio, largest over smallest batch size", "compared_ratio_change", hundredths)
-    add("change of sharpness explained", [value_of(arm, _share_name(arm)) for arm in arms], percent)
+        add(f"explained{common}, deviations / {by}", f"shrunk_{by}", percent)
+    add_models("sharpness: MODEL", "compared_sharpness", digits)
+    add_models(f"sharpness over {reference}: MODEL", "compared_ratio", hundredths)
+    for label, names in models.items():
+        if label != reference:
+            ratios = [value_of(arm, f"sharpness_ratio_vs_{name}") for arm, name in zip(arms, names, strict=True)]
+            add(f"sharpness over {label}: {own}", ratios, hundredths)
+    add("change of sharpness explained", [*map(_share, arms)], percent)
     if any(arm.scale in RESCALED for arm in arms):
-        add_models("sharpness at the trained scale", "sharpness", digits)
-    add_models("training loss", "train_loss", digits, ("D-SGD", reference) if by_loss else ())
-    add_differences("D-SGD minus {}, in training loss", "train_loss_difference", digits)
-    twin = "fair twin" if "fair twin" in models else reference
-    add(f"distance from D-SGD: {twin}", f"distance_{FAIR_TWIN}", digits)
-    for model, names in models.items():
-        if model != twin:
-            distances = [value_of(arm, f"distance_{name}") for arm, name in zip(arms, names, strict=True)]
-            add(f"distance from D-SGD: {model}", distances, digits)
+        add_models("sharpness at the trained scale: MODEL", "sharpness", digits)
+    add_models("training loss: MODEL", "train_loss", digits)
+    add_models(f"{own} minus MODEL, in training loss", "train_loss_difference_vs", digits)
+    if "fair twin" not in models:
+        add(f"distance from {own}: {reference}", f"distance_{FAIR_TWIN}", digits)
+    add_models(f"distance from {own}: MODEL", "distance", digits)
     paths = [MISSING if arm.conclusion == NOTHING else value_of(arm, "antithetic_path_share") for arm in arms]
     add("distance explained, by the antithetic twin", paths, percent)
-    add("SAM's regulariser, mean over the training", "regulariser", digits)
-    add("its scaling exponent in the batch size", "power", hundredths)
-    if any(value_of(arm, "power").n for arm in arms):
-        theory = [Interval(linear_theory(arm, arms), None, None, arm.seeds) for arm in arms]
-        add(THEORY, theory, hundredths)
+    add("SAM's regulariser, mean over the training", REGULARISER, digits)
     add("centralized SGD's regulariser, mean over the training", CENTRALIZED_REGULARISER, digits)
-    add("scaling exponent of centralized SGD's regulariser", CENTRALIZED_POWER, hundredths)
+    for quantity in _exponents(arms):
+        add(*quantity)
     add(f"learning rate times training sharpness, {when}", "lr_training_sharpness", digits)
     add("its stability threshold", "lr_threshold", digits)
-    add(f"training sharpness / stability threshold, {when}", "threshold_ratio", hundredths, True)
-    add("order of SAM's term (theory: 2)", "order_correction", hundredths, True)
-    add("order of the remainder (theory: 3)", "order_residual", hundredths, True)
+    add(f"training sharpness / stability threshold, {when}", "threshold_ratio", hundredths)
+    add("order of SAM's term (theory: 2)", "order_correction", hundredths)
+    add("order of the remainder (theory: 3)", "order_residual", hundredths)
     return quantities
 
 
-def _share_name(arm: Arm) -> str:
-    """Return the name of SAM's fraction of the change in sharpness; none without a change, where it is only noise."""
-    return SHARE if change_of(value_of(arm, TWIN_RATIO)) else ""
+def _exponents(arms: Sequence[Arm]) -> Iterator[Quantity]:
+    """Yield the regularisers' exponents along each axis. An arm has those of its trend."""
+    for axis, trends in trends_of(arms).items():
+        own, centralized, theory = ([MISSING] * len(arms) for _ in range(3))
+        for index, arm in enumerate(arms):
+            if trend := trend_through(arm, trends):
+                own[index] = trend.power()
+                if trend.changes_centralized:
+                    centralized[index] = trend.power(CENTRALIZED_REGULARISER)
+                if axis == BATCH and "common_share" not in arm.values:  # the theory is that of IID data
+                    theory[index] = Interval(trend.linear_theory, None, None, own[index].n)
+        yield Quantity(f"exponent in {axis}: SAM's regulariser", own, hundredths)
+        yield Quantity(f"exponent in {axis}: centralized SGD's regulariser", centralized, hundredths)
+        yield Quantity(THEORY, theory, hundredths)
 
 
-def _test_result(arm: Arm) -> str:
+def _tenths(found: Interval) -> str:
+    return percent(found, decimals=1)
+
+
+def _share(arm: Arm) -> Interval:
+    """Return SAM's fraction of the change in sharpness; none without a change, where it is only noise."""
+    return value_of(arm, SHARE) if change_of(value_of(arm, TWIN_RATIO)) else MISSING
+
+
+def _verdicts(arm: Arm) -> dict[str, str]:
+    """Return the three verdicts in the answer's words."""
+    test_result = arm.generalisation.replace(D_SGD, arm.name)
     if same_rate_outcome(arm) != arm.generalisation:
-        return "better at the same lr"
-    return arm.generalisation
+        test_result = "better at the same lr"
+    verdicts = {"test result": test_result, "final model": arm.flatness, "SAM twin": arm.conclusion}
+    return {question: verdict.replace("unclear", "undecided") for question, verdict in verdicts.items()}
 
 
-def table_of(arms: Sequence[Arm]) -> tuple[Table, list[list[str]]]:
-    """Return the table with a row for each measured quantity and a column for each arm, and its main rows."""
-    rows = [["D-SGD's test result", *map(_test_result, arms)], ["D-SGD's final model", *(arm.flatness for arm in arms)]]
-    main = []
+def table_of(arms: Sequence[Arm]) -> Table:
+    """Return the table with a row for each measured quantity and a column for each arm."""
+    rows = [[question, *(_verdicts(arm)[question] for arm in arms)] for question in _verdicts(arms[0])]
     for question in dict.fromkeys(question for arm in arms for question in arm.seeds_needed):
         rows.append([f"seeds needed in all: {question}", *(_seeds_needed(arm, question) for arm in arms)])
     rows.append(["learning rate", *(ABSENT if arm.lr is None else f"{arm.lr:g}" for arm in arms)])
     for quantity in quantities_of(arms):
         rows.append([quantity.label, *map(quantity.text, quantity.intervals)])
-        if quantity.is_main:
-            main.append(rows[-1])
     if any(arm.threshold != "unknown" for arm in arms):
         rows.append(["side of the stability threshold", *(arm.threshold for arm in arms)])
     if any(arm.diverged for arm in arms):
         rows.append(["seeds that diverged", *(str(len(arm.diverged)) for arm in arms)])
-    for rival, factor in arms[0].rivals.items():
-        counts = [len(diverged_seeds(arm, rival)) if rival in arm.rivals else 0 for arm in arms]
-        if any(counts):
-            rows.append([f"seeds that diverged: centralized ×{factor:g}", *map(str, counts)])
-    caption = f"{ACCURACY_CAPTION} {_caption(arms)}"
-    return Table("The numbers", ["", *map(name_of, arms)], rows, caption), main or rows[:1]
+    for label, names in _all_models(arms, antithetic=True).items():
+        cells = [*map(_failed, arms, names)]
+        if {*cells} != {ABSENT}:
+            rows.append([f"seeds that failed: {label}", *cells])
+    return Table("The numbers", ["", *names_of(arms)], rows, f"{_caption(arms)} {DETAILS}")
+
+
+def _failed(arm: Arm, model: str) -> str:
+    """Count the seeds in which a model failed to train or diverged."""
+    return f"{len(arm.failed[model])} of {arm.seeds}" if model in arm.failed else ABSENT
 
 
 def _seeds_needed(arm: Arm, question: str) -> str:
@@ -338,116 +340,85 @@ def _seeds_needed(arm: Arm, question: str) -> str:
     return f"about {total}" if total else f"over {most_feasible(arm.seeds + len(arm.diverged))}"
 
 
-def overviews_of(arms: Sequence[Arm]) -> list[PaperTable]:
-    """Return the main numbers. Several arms get separate tables: test results, differences, SAM and its scaling."""
-    if len(arms) == 1:
-        table, main = table_of(arms)
-        entries = [[*map(_entry, row)] for row in main]
-        return [PaperTable([(head,) for head in table.columns], entries, [table.caption])]
-
-    names = _setting_columns(arms)
-    if has_batches(arms):
-        names["total", "batch"] = [[str(arm.batch)] for arm in arms]
-    tables = [
-        _by_arm(names | _test_columns(arms), f"{ACCURACY_CAPTION} {BOTH_ERRORS}"),
-        _by_arm(names | _difference_columns(arms), f"{ACCURACY_CAPTION} {BOTH_ERRORS}"),
-        _by_arm(names | _sam_columns(arms), _caption(arms)),
-    ]
-    one_per_setting = [*{setting_of(arm): arm for arm in arms}.values()]
-    if exponents := _column(one_per_setting, (EXPONENT, "measured"), "power", hundredths):
-        exponents[EXPONENT, "linear theory"] = [[f"{linear_theory(arm, arms):g}"] for arm in one_per_setting]
-        exponents |= _column(one_per_setting, ("centralized SGD's", "measured"), CENTRALIZED_POWER, hundredths)
-        tables.append(_by_arm(_setting_columns(one_per_setting) | exponents, f"{EXPONENT_CAPTION} {BRACKETS}"))
-    return tables
-
-
-def batch_table(arms: Sequence[Arm]) -> PaperTable:
-    """Return the short table below the answer, with one line for each setting and batch size."""
-    columns = _setting_columns(arms)
-    columns["total", "batch"] = [[str(arm.batch)] for arm in arms]
-    columns["learning", "rate"] = [[f"{arm.lr:.3g}"] for arm in arms]
-    for model, name in (("D-SGD", "regulariser"), ("centralized", CENTRALIZED_REGULARISER)):
-        columns |= _column(arms, ("regulariser of", model), name, lambda value: digits(replace(value, lo=None)))
-    columns |= _column(arms, ("D-SGD's sharpness", f"over {reference_label(arms)}"), RATIO, hundredths)
-    columns |= _column(arms, ("explained by", "the SAM twin"), [*map(_share_name, arms)], percent)
-    columns["D-SGD's", "test result"] = [[_test_result(arm)] for arm in arms]
-    on_one_line = {head: [[" ".join(lines)] for lines in cells] for head, cells in columns.items()}
-    return _by_arm(on_one_line, BATCH_CAPTION)
-
-
-def _setting_columns(arms: Sequence[Arm]) -> Columns:
-    names = dict.fromkeys(name for arm in arms for name in arm.settings)
-    return {("", name): [[str(arm.settings.get(name, ABSENT))] for arm in arms] for name in names}
-
-
-def _test_columns(arms: Sequence[Arm]) -> Columns:
+def models_table(arms: Sequence[Arm]) -> PaperTable:
+    """Return the final models' test result and sharpness, with a row for each arm and model."""
+    rows = []
+    for index in range(len(arms)):
+        rows += [(index, label, names[index]) for label, names in _all_models(arms).items()]
     columns: Columns = {}
-    if has_batches(arms):
-        columns["learning", "rate"] = [[f"{arm.lr:g}"] for arm in arms]
-    columns["D-SGD's", "result"] = [wrap(_test_result(arm), 11) for arm in arms]
-    name = "loss"
-    text: Callable[[Interval], str] = digits
-    if any(map(by_accuracy, arms)):
-        name = "accuracy"
-        text = partial(percent, decimals=1)
-    models = models_of(arms)
-    for model in ("D-SGD", reference_label(arms), "SAM twin"):
-        columns |= _column(arms, (f"test {name}", model), [f"test_{name}_{own}" for own in models[model]], text)
+    if len(arms) > 1:
+        columns = {head: [cells[index] for index, _, _ in rows] for head, cells in _place_columns(arms).items()}
+    columns["", "model"] = [label for _, label, _ in rows]
+
+    def add(head: tuple[str, str], name: str, text: Callable[[Interval], str]) -> None:
+        columns[head] = [text(value_of(arms[index], f"{name}_{model}")) for index, _, model in rows]
+
+    measure, text = ("accuracy", _tenths) if any(map(by_accuracy, arms)) else ("loss", digits)
+    add((measure, "test"), f"test_{measure}", text)
+    add((measure, "training"), f"train_{measure}", lambda value: text(replace(value, lo=None)))
+    heading = f"sharpness{scale_of(arms)}"
+    add((heading, "mean"), "compared_sharpness", digits)
+    add((heading, f"over {reference_label(arms)}"), "compared_ratio", hundredths)
+    columns["failed", "seeds"] = [_failed(arms[index], model) for index, _, model in rows]
+    return _paper_table(columns, arms)
+
+
+def settings_table(arms: Sequence[Arm], width: float = math.inf) -> PaperTable:
+    """Return the main numbers with a row for each arm, without the last columns if they exceed this `width`."""
+    own, reference = own_label(arms), reference_label(arms)
+    columns = _place_columns(arms)
+    least = len(columns) + 2
+    columns[f"{own}'s sharpness", f"over {reference}"] = [hundredths(value_of(arm, RATIO)) for arm in arms]
+    columns["SAM twin's part", "of the change"] = [percent(_share(arm)) for arm in arms]
+    measure = "accuracy" if any(map(by_accuracy, arms)) else "loss"
+    scores = [value_of(arm, f"{measure}_difference_vs_{reference_of(arm)}") for arm in arms]
+    cells = [difference(score, measure).removesuffix(" points") if score.n else ABSENT for score in scores]
+    columns[f"test {measure}", "in points" if measure == "accuracy" else "difference"] = cells
+
+    trends = next(iter(trends_of(arms).values()), [])
+    for label, name in ((own, REGULARISER), ("centralized", CENTRALIZED_REGULARISER)):
+        shown = [trend for trend in trends if name == REGULARISER or trend.changes_centralized]
+        means = [trend.mean(arm, name) if (trend := trend_through(arm, shown)) else MISSING for arm in arms]
+        columns["regulariser of", label] = [digits(replace(mean, lo=None)) for mean in means]
+    columns["gradient", "explained"] = [percent(value_of(arm, "share")) for arm in arms]
+
+    while len(columns) > least and _width(_paper_table(columns, arms)) > width:
+        columns.popitem()
+    return _paper_table(columns, arms)
+
+
+def _width(table: PaperTable) -> int:
+    return max(map(len, lines_of_table(table)))
+
+
+def lines_of_table(table: PaperTable) -> list[str]:
+    """Return the heads and rows for a terminal."""
+    return str(replace(table, notes=())).rstrip().replace("−", "-").splitlines()
+
+
+def _place_columns(arms: Sequence[Arm]) -> Columns:
+    """Return the swept settings, and the numbers that follow from them."""
+    names = dict.fromkeys(name for arm in arms for name in arm.settings)
+    columns = {("", name): [str(arm.settings.get(name, ABSENT)) for arm in arms] for name in names}
+    if arms[0].graph_setting:
+        columns["spectral", "gap"] = [f"{arm.spectral_gap:.3g}" for arm in arms]
+    if len({arm.batch for arm in arms}) > 1:
+        columns["total", "batch"] = [str(arm.batch) for arm in arms]
+    rates = [f"{arm.lr:.3g}" for arm in arms]
+    if len({*rates}) > 1 and not any(name.rpartition(".")[2] == "lr" for name in names):
+        columns["", "lr"] = rates
     return columns
 
 
-def _difference_columns(arms: Sequence[Arm]) -> Columns:
-    measure, unit, text = "loss", "loss", digits
-    if any(map(by_accuracy, arms)):
-        measure, unit, text = "accuracy", "points", points
-
-    def same_rate(label: str, name: str, text: Callable[[Interval], str]) -> Columns:
-        names = [f"{name}_difference_vs_{reference_of(arm)}" for arm in arms]
-        return _column(arms, (f"D-SGD minus {reference_label(arms)}", label), names, text)
-
-    columns = same_rate(f"test {unit}", measure, text)
-    columns |= same_rate(f"training {unit}", f"train_{measure}", text)
-    columns |= same_rate("test loss", "loss", digits)
-    for name in other_rivals(arms).values():
-        head = f"minus ×{arms[0].rivals[name]:g}", f"test {unit}"
-        columns |= _column(arms, head, f"{measure}_difference_vs_{name}", text)
-    return columns
-
-
-def _sam_columns(arms: Sequence[Arm]) -> Columns:
-    columns = _column(arms, ("sharpness", "explained"), [*map(_share_name, arms)], percent)
-    columns |= _column(arms, ("gradient", "explained"), "share", percent)
-    columns |= _column(arms, ("on common", "loss"), "common_share", percent)
-    columns |= _column(arms, ("heterogeneity", "term"), "heterogeneity_term", hundredths)
-    for model, names in models_of(arms).items():
-        ratios = [f"compared_ratio_{name}" for name in names]
-        columns |= _column(arms, (f"sharpness / {reference_label(arms)}", model), ratios, hundredths)
-    if any(arm.threshold != "unknown" for arm in arms):
-        columns["stability", "threshold"] = [[arm.threshold] for arm in arms]
-    return columns
-
-
-def _column(
-    arms: Sequence[Arm], head: tuple[str, str], names: str | Sequence[str], text: Callable[[Interval], str]
-) -> Columns:
-    """Return the column of a value, whose name may differ between arms; none if no arm has it."""
-    found = [*map(value_of, arms, [names] * len(arms) if isinstance(names, str) else names)]
-    if not any(one.n for one in found):
-        return {}
-    return {head: [text(one).replace(" [", "\n[").splitlines() for one in found]}
-
-
-def _by_arm(columns: Columns, caption: str) -> PaperTable:
-    """Return a table with two lines for each arm: the estimates, and their intervals below."""
-    entries = []
-    for cells in zip(*columns.values(), strict=True):
-        entries += [[*map(_entry, line)] for line in zip_longest(*cells, fillvalue="")]
-    return PaperTable([*columns], entries, [caption])
+def _paper_table(columns: Columns, arms: Sequence[Arm]) -> PaperTable:
+    """Return the table of the columns that have a value."""
+    kept = {head: cells for head, cells in columns.items() if {*cells} != {ABSENT}} or columns
+    entries = [[*map(_entry, cells)] for cells in zip(*kept.values(), strict=True)]
+    return PaperTable([*kept], entries, [_caption(arms)])
 
 
 def _caption(arms: Sequence[Arm]) -> str:
-    _, when = middle_in_words(arms)
-    return f"{CAPTION.format(when=when.capitalize(), scale=scale_of(arms))} {BOTH_ERRORS}"
+    return f"{CAPTION.format(name=common_name(arms), scale=scale_of(arms))} {BOTH_ERRORS}"
 
 
 def _entry(text: str) -> Entry:
@@ -456,6 +427,7 @@ def _entry(text: str) -> Entry:
 
 
 def with_main_table(arm: Arm) -> Arm:
-    """Return an arm that displays its two verdicts and its main numbers."""
-    table, main = table_of([arm])
-    return replace(arm, _main_table=Table("", table.columns, [*table.rows[:2], *main], BOTH_ERRORS))
+    """Return an arm that displays its models and its verdicts."""
+    table = models_table([arm])
+    verdicts = [f"{question[0].upper()}{question[1:]}: {verdict}." for question, verdict in _verdicts(arm).items()]
+    return replace(arm, _main_table=Table("", table.columns, table.rows, " ".join([*verdicts, BOTH_ERRORS])))

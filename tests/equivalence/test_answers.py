@@ -9,11 +9,11 @@ import pytest
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.answer import answer_of, sentences_of
 from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import power_of, side_of
+from dsgd.study.equivalence.findings import side_of
 from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.notes import notes_of
+from dsgd.study.equivalence.notes import caveats_of, details_of
 from dsgd.study.equivalence.plan import Plan
-from dsgd.study.equivalence.tables import THEORY, digits, hundredths, overviews_of, percent, table_of
+from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
 from tests.helpers import planted_arms
 
 TWINS = ("centralized", "rotated")
@@ -52,45 +52,43 @@ def changed(twins=TWINS, **columns):
 
 
 def rows_of(*arms):
-    return {row[0]: row[1:] for row in table_of(arms)[0].rows}
+    return {row[0]: row[1:] for row in table_of(arms).rows}
 
 
-GRADIENT, AT_LEAST = "in the gradient only", "at least in the gradient"
-NO_CHANGE = "equally sharp within 10 %. There is no clear difference for SAM to explain"
-UNCHANGED = {"sharp": 1.0, "twin": 1.0}
+def notes_of(*about):
+    return [*caveats_of(*about), *details_of(*about)]
 
 
-@pytest.mark.slow
+NO_CHANGE = r"ends about as sharp \(1.00 .* There is no clear difference for SAM to explain"
+
+
 @pytest.mark.parametrize(
     ("planted", "conclusion", "said"),
     [
+        ({}, "matches", r"D-SGD ends flatter \(0.50 \[0.49, 0.51\] times .* twin matches .* \(100 % \[94, 106\] of it"),
         (
-            {},
-            "yes",
-            r"final model is 50 % \[49, 51\] less sharp than .* SAM twin reproduces 100 % \[94, 106\] of this",
+            {"sharp": 2.0, "twin": 2.0},
+            "matches",
+            r"D-SGD ends sharper \(2.00 .* times as sharp\). The SAM twin matches",
         ),
-        ({"sharp": 2.0, "twin": 2.0}, "yes", "2.00 .* times as sharp as .* SAM twin reproduces 100 %"),
-        (UNCHANGED | {"apart": 0.1}, "at least partly", NO_CHANGE),
-        (UNCHANGED | {"apart": 0.1, "scatter": 0.01}, "yes", NO_CHANGE),
-        ({"twin": 0.8}, "partly", r"SAM twin clearly misses .* \(32 %"),
-        ({"twin": 0.4}, "yes", "SAM twin reproduces 132 %"),
-        ({"sharp": 0.94, "twin": 0.94}, "at least partly", r"SAM twin reproduces 100 % \[52, 193\]"),
-        ({"share": 0.51}, "at least partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0, "apart": 0.1}, "partly", "SAM twin clearly misses"),
-        ({"share": -0.01}, "partly", "SAM twin reproduces 100 %"),
-        ({"twin": 1.0}, GRADIENT, "SAM twin clearly misses"),
-        ({"twin": 2.0}, GRADIENT, "SAM twin clearly misses"),
-        ({"twin": 0.1}, GRADIENT, r"SAM twin clearly misses .* \(332 %"),
-        ({"sharp": 0.96, "twin": 0.96}, AT_LEAST, r"SAM twin reproduces 100 % \[35, 285\]"),
-        (UNCHANGED, AT_LEAST, NO_CHANGE),
-        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, GRADIENT, NO_CHANGE),
-        (UNCHANGED | {"losses": (1.2, 1.2)}, AT_LEAST, NO_CHANGE),
-        ({"sharp": 0.0}, AT_LEAST, "could not be compared"),
-        ({"share": -0.5, "twin": 1.0}, "no", "SAM twin clearly misses"),
-        ({"share": -0.01, "twin": 2.0, "scatter": 20}, "at most partly", "SAM twin clearly misses"),
-        ({"share": 0.3, "twin": 1.0, "scatter": 20}, "unclear", "SAM twin is not shown .* seeds"),
+        ({"sharp": 1.0, "twin": 1.0}, "no difference", NO_CHANGE),
+        ({"sharp": 1.001, "twin": 1.001, "scatter": 1e-4}, "no difference", NO_CHANGE),
+        ({"sharp": 1.0, "twin": 0.5}, "differs", r"SAM twin does not match D-SGD's sharpness \(D-SGD is 2.00"),
+        ({"twin": 0.45}, "matches", r"SAM twin matches .* \(115 %"),
+        ({"twin": 0.4}, "overshoots", r"SAM twin overshoots D-SGD's change in sharpness \(132 %"),
+        ({"twin": 0.1}, "overshoots", r"SAM twin overshoots .* \(332 %"),
+        ({"twin": 0.6}, "falls short", r"SAM twin falls short of .* \(74 %"),
+        ({"twin": 2.0}, "falls short", r"SAM twin falls short of .* \(-100 %"),
+        ({"sharp": 0.94, "twin": 0.94}, "matches", r"100 % \[52, 193\] of it"),
+        ({"sharp": 0.96, "twin": 0.96}, "unclear", "It is undecided whether the SAM twin matches D-SGD.* seeds"),
+        (
+            {"sharp": 0.9, "scatter": 20, "twin": 0.9},
+            "no difference",
+            "undecided whether D-SGD ends flatter or sharper",
+        ),
+        ({"sharp": 0.0}, "unclear", "D-SGD's sharpness could not be judged"),
         ({"seeds": 1}, "unclear", "One seed decides nothing: start with --seeds 5.$"),
-        ({"spread": False}, "nothing to explain", "same test loss .* SAM has nothing to explain"),
+        ({"spread": False}, "nothing to explain", "SAM has nothing to explain.* same test loss"),
     ],
 )
 def test_the_answer_follows_from_both_confidence_limits(planted, conclusion, said):
@@ -107,13 +105,13 @@ def test_the_answer_follows_from_both_confidence_limits(planted, conclusion, sai
     [
         (
             {"explained_share": None, "explained_unresolved": "rounding"},
-            "SAM twin reproduces",
+            "SAM twin matches",
             "lost in rounding error",
         ),
-        ({"explained_share": None, "explained_unresolved": "sampling"}, "SAM twin reproduces", "raise --examples"),
+        ({"explained_share": None, "explained_unresolved": "sampling"}, "SAM twin matches", "raise --examples"),
         (
             {"edge_lambda_max": None, "edge_residual": None, "edge_missing": "no Hessian"},
-            "not be compared",
+            "not be judged",
             ": no Hessian.",
         ),
     ],
@@ -145,20 +143,10 @@ def test_a_saturated_network_does_not_count_as_below_the_threshold():
     assert side_of(Interval(0.0, 0.0, 0.0, 5)) == "unclear"
 
 
-def test_a_residual_that_is_lost_in_sampling_error_gets_a_note(small):
-    histories = [history(seed) for seed in range(2)]
-    histories[0][1] |= {"explained_share": 1.0, "explained_share_lo": 0.4}
-    notes = " ".join(notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories))
-    assert re.search("At 1 of 4 points .* as low as 40 %", notes)
-
-
 @pytest.mark.parametrize(
     ("settings", "columns", "said"),
     [
-        ({}, {"explained_statistics": "batch statistics"}, "gradients use batch statistics"),
-        ({}, {"explained_common_unresolved": "rounding"}, "On the common loss"),
         ({}, {"edge_residual": 1.0}, "has not converged"),
-        ({"augment": "flip"}, {}, "without augmentation"),
         ({"algorithm": "combine_then_adapt"}, {}, "before the replicas mix"),
     ],
 )
@@ -166,13 +154,6 @@ def test_a_limit_of_the_measurement_gets_a_note(small, settings, columns, said):
     histories = [[row | columns for row in history(seed)] for seed in range(2)]
     notes = notes_of(Plan(small(**settings)), [arm_of(16, histories, TWINS)], histories)
     assert any(said in note for note in notes)
-
-
-def test_a_note_counts_the_runs_without_a_shrunk_fraction(small):
-    histories = [history(seed) for seed in range(3)]
-    for rows, fraction in zip(histories, (0.93, None, None), strict=True):
-        rows[1]["explained_shrunk_16"] = fraction
-    assert "by 16, 2 of 3 runs" in " ".join(notes_of(Plan(small()), [arm_of(16, histories, TWINS)], histories))
 
 
 def test_the_baseline_s_prediction_is_in_the_table():
@@ -184,7 +165,6 @@ def test_the_baseline_s_prediction_is_in_the_table():
 def test_the_noise_of_the_rotated_twin_is_not_shown_as_a_negative_fraction():
     own = {f"antithetic_rotation_{name}": 1.0 for name in ("distance", "train_loss", "test_loss", "test_accuracy")}
     found = changed((*TWINS, "antithetic_rotation"), rotated_distance=math.sqrt(2), **own)
-    assert percent(found.values["path_share"]) == "-41 %"
     assert [cells for label, cells in rows_of(found).items() if "distance explained" in label] == [["0 %"]]
 
 
@@ -202,40 +182,15 @@ def test_one_seed_shows_the_interval_of_its_draws():
     assert arm_of(64, [rows], TWINS).course["share"][10] == Interval(0.9, 0.7, 0.95, 1)
 
 
-@pytest.mark.parametrize("power", [-1, 0, 1])
-def test_the_power_in_the_batch_is_the_planted_one(power):
-    arms = [
-        arm_of(batch, [history((seed + k) % 5, regulariser=0.1 * batch**power) for seed in range(5)], TWINS)
-        for k, batch in enumerate((16, 64, 256))
-    ]
-    found = power_of(arms)
-    assert found.lo < power < found.hi < found.lo + 0.05
-    # The regulariser of linear theory is lr² / batch size.
-    rates = [0.5 * one.batch ** ((power + 1) / 2) for one in arms]
-    arms = [replace(one, values=one.values | {"power": found}, lr=lr) for one, lr in zip(arms, rates, strict=True)]
-    assert rows_of(*arms)["its scaling exponent in the batch size"][0].startswith(f"{power:.2f} ")
-    assert rows_of(*arms)[THEORY] == [f"{power:.2f}"] * 3
-    assert overviews_of(arms)[-1].rows[0] == [text.replace("-", "−") for text in (f"{power:.2f}", str(power))]
-
-
-def test_the_power_takes_only_seeds_with_a_positive_regulariser_at_every_batch():
-    large = arm_of(64, [history(0), history(1, regulariser=-0.1), history(2)], TWINS)
-    assert power_of([arm(batch=16), large]).n == 2
-    assert power_of([arm(batch=16), arm_of(64, [], TWINS)]).estimate is None
-
-
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
     arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
-    arms = [replace(one, values=one.values | {"power": Interval(None, None, None, 0)}) for one in arms]
-    (*_, of_sam, last), rows = sentences_of(answer_of(arms)), rows_of(*arms)
-    assert re.match(r"The SAM twin matches .* size 16 \(100 % .* clearly misses it at batch size 64 \(-44 %", of_sam)
-    assert last == "All seeds diverged at batch size 256."
-    assert "(learning rate fixed at 0.5), divergence leaves no exponent: repeat without batch size 256." in answer_of(
-        arms
-    )
+    (_, of_sam, lost, trend, *_), rows = sentences_of(answer_of(arms)), rows_of(*arms)
+    assert re.match(r"The SAM twin matches .* size 16 \(100 % .* falls short of it at batch size 64 \(-44 %", of_sam)
+    assert lost == "D-SGD diverged in all seeds at batch size 256."
+    assert trend.startswith("As the total batch size grows from 16 to 64 (fixed learning rate)")
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]
-    assert [one.conclusion for one in arms] == ["yes", "in the gradient only", "diverged"]
+    assert [one.conclusion for one in arms] == ["matches", "falls short", "diverged"]
     assert rows["seeds that diverged"] == ["0", "0", "1"]
     assert rows["its stability threshold"] == ["0.667", "0.667", "-"]
     assert answer_of([ended]).startswith("No answer: the runs diverged.")
@@ -258,12 +213,10 @@ def test_the_advice_on_a_larger_rate_names_its_batch_size(small):
     assert any("far below its stability threshold at total batch size 16," in note for note in notes)
 
 
-@pytest.mark.parametrize(("scatter", "said"), [(8, "clearly misses"), (20, "is not shown")])
-def test_a_result_that_is_decided_against_sam_asks_for_no_seeds(scatter, said):
-    found = arm(twin=0.9, scatter=scatter)
+def test_a_result_that_is_decided_against_sam_asks_for_no_seeds():
+    found = arm(twin=0.9, scatter=8)
     assert found.values["compared_sharpness_share"].lo < 0.1 < found.values["compared_sharpness_share"].hi
-    assert f"SAM twin {said}" in answer_of([found])
-    assert ("SAM" in found.seeds_needed) == (said == "is not shown")
+    assert (found.conclusion, "SAM" in found.seeds_needed) == ("falls short", False)
 
 
 @pytest.mark.parametrize(("twins", "advised"), [(("spectral_sam",), True), (("rotated",), False), ((), False)])
@@ -283,14 +236,13 @@ def test_labels_say_when_the_middle_point_was_measured(steps, when):
     histories = [[history(seed)[-1] | {"step": step} for step in steps] for seed in range(5)]
     found = arm_of(64, histories, TWINS)
     assert f"learning rate times training sharpness, {when}" in rows_of(found)
-    assert when.capitalize() in table_of([found])[0].caption
 
 
 def test_the_data_frame_has_the_labels_and_numbers_of_the_report():
     pytest.importorskip("pandas")
     arms = {64: arm(), 128: arm_of(128, [], TWINS)}
     frame = Found("", "", {}, arms, None, None, None).to_dataframe().set_index(["total batch", "quantity"])
-    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][3:-1]
+    assert [*frame.loc[64].index] == [*rows_of(*arms.values())][4:-1]
     share = frame.loc[64, "gradient difference explained"]
     assert Interval(share.estimate, share.lo, share.hi, share.seeds) == arms[64].values["share"]
     assert frame.loc[128].estimate.isna().all()

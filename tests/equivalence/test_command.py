@@ -42,8 +42,8 @@ def realistic(shape, classes):
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
-    assert (status, "One seed decides nothing" in out, "- non-smooth loss: " in out) == (0, True, True)
-    assert err.startswith("1 run of 4 steps for D-SGD and 4 twins, measured once, and 2 centralized runs")
+    assert (status, "One seed decides nothing" in out, "does not cover: non-smooth loss." in out) == (0, True, True)
+    assert err.startswith("1 run of 4 steps for D-SGD and 3 twins, measured once, and 2 centralized runs")
     (first,) = Path("runs/mine/runs").glob("batch*/summary.json")
     written = first.stat().st_mtime_ns
 
@@ -121,7 +121,7 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
     found = dsgd.equivalence(
         run, seeds=1, batches=[32], points=1, examples=64, lr_factors=[], out=tmp_path, progress=False
     )
-    data, trained = run.task.data.load(), dsgd.train(replace(run, batch_size=8))
+    data, trained = run.task.data.load(), dsgd.train(replace(run, batch_size=8, steps=2))  # the middle
     x, y = torch.from_numpy(data.train.x[:]).double(), torch.from_numpy(data.train.y)
     module = trained.model()
     leaves = dict(module.named_parameters())
@@ -141,9 +141,11 @@ def test_the_numbers_of_an_own_module_are_those_of_plain_pytorch(small, tmp_path
 
     values = {name: one.estimate for name, one in found.arms[32].values.items()}
     assert values["share"] == pytest.approx(1 - float((g_d - g_a).norm() / (g_d - gradient(mean)).norm()), abs=0.02)
-    assert values["sharpness_dsgd"] == pytest.approx(float(torch.linalg.eigvalsh(hessian)[-1]), rel=1e-3)
     assert values["regulariser"] == pytest.approx(float((deviations @ hessian * deviations).sum()) / 8, rel=0.1)
-    assert values["train_loss_dsgd"] == pytest.approx(float(loss(mean)))
+    final = torch.cat([leaf.detach().flatten() for leaf in dsgd.train(replace(run, batch_size=8)).model().parameters()])
+    sharpness = torch.linalg.eigvalsh(torch.func.hessian(loss)(final))[-1]
+    assert values["sharpness_dsgd"] == pytest.approx(float(sharpness), rel=1e-3)
+    assert values["train_loss_dsgd"] == pytest.approx(float(loss(final)))
     assert values["lr_edge"] == pytest.approx(
         1 + min(torch.linalg.eigvalsh(torch.tensor(run.topology(0).sparse().toarray())))
     )
@@ -200,7 +202,7 @@ def test_the_demo_finds_a_flatter_model_that_sam_explains(dsgd_command):
     assert ("SAM baseline" in out, len(out.splitlines()) <= 40, max(map(len, out.splitlines())) <= 100) == (True,) * 3
     assert status == 0
     # At the edge of stability rounding decides a path, so the numbers vary between machines.
-    assert re.search(r"final model is [45]\d % .* less sharp.* SAM twin reproduces (9|10)\d %", " ".join(out.split()))
+    assert re.search(r"ends flatter \(0\.[45]\d .* SAM twin matches .* \((9|10)\d %", " ".join(out.split()))
 
 
 @pytest.mark.slow

@@ -3,19 +3,24 @@
 import math
 import re
 from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 import numpy as np
 import pytest
 from scipy import stats
 
-from dsgd.statistics import Interval, t_interval
+from dsgd.statistics import t_interval
 from dsgd.study.equivalence.answer import answer_of, further_findings, sentences_of
+from dsgd.study.equivalence.assumptions import CHECKS
 from dsgd.study.equivalence.findings import excludes
+from dsgd.study.equivalence.found import Found
 from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
-from dsgd.study.equivalence.notes import notes_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.study.equivalence.power import chance_to_decide, seeds_to_decide
+from dsgd.study.equivalence.screen import in_text
+from dsgd.study.equivalence.tables import table_of
+from tests.equivalence.test_answers import notes_of
 from tests.helpers.planted_arms import arm, history, in_sweep
 
 NOISE = (-0.002, 0.0, 0.001, 0.002, -0.001)
@@ -35,26 +40,26 @@ def gaining(gain, examples=360, **planted):
 @pytest.mark.parametrize(
     ("gain", "planted", "outcome", "said"),
     [
-        (0.02, {}, "better", "higher than centralized SGD's (+2.0 ± 0.2 points, and +0.0 ± 0.2 points in training"),
-        (-0.03, {"fit": 0.02}, "worse", "(-3.0 ± 0.2 points), but its training accuracy is higher (+2.0 ± 0.2 points)"),
+        (0.02, {}, "better", "D-SGD's test accuracy is higher (+2.0 ± 0.2 points, and +0.0 ± 0.2 points in training"),
+        (-0.03, {"fit": 0.02}, "worse", "(-3.0 ± 0.2 points), but D-SGD's training accuracy is higher (+2.0 ± 0.2"),
         (-0.03, {"fit": -0.04}, "worse", "(-3.0 ± 0.2 points), as is its training accuracy (-4.0 ± 0.2 points)."),
-        (0.004, {}, "equal", "At learning rate 0.5, D-SGD's test accuracy is within 1 point of centralized SGD's"),
-        (0.0, {"examples": 299}, "unclear", "not clearly different"),
-        (0.01, {"disagreement": 0.2}, "unclear", "not clearly different from centralized SGD's (+1.0 ± 2.1 points"),
+        (0.004, {}, "equal", "centralized SGD at learning rate 0.5, D-SGD's test accuracy is within 1 point"),
+        (0.0, {"examples": 299}, "unclear", "the difference in test accuracy is undecided"),
+        (0.01, {"disagreement": 0.2}, "unclear", "is undecided (+1.0 ± 2.1 points"),
         (0.01, {"disagreement": 0.2, "examples": 10_000}, "better", "(+1.0 ± 0.4 points"),
-        (0.0, {"loss": 0.4, "classes": False}, "better", "test loss is lower than centralized SGD's (-0.1"),
-        (0.2, {"trained": (0.3, 2.2)}, "centralized failed", ", centralized SGD failed to train in 5 of 5 seeds"),
+        (0.0, {"loss": 0.4, "classes": False}, "better", "test loss is lower (-0.1"),
+        (0.2, {"trained": (0.3, 2.2)}, "centralized failed", "Centralized SGD failed to train in all seeds"),
         (-0.2, {"trained": (2.9, 0.3)}, "D-SGD failed", "D-SGD failed to train"),
-        (0.0, {"trained": (2.3, 2.3)}, "both failed", "D-SGD and centralized SGD failed"),
+        (0.0, {"trained": (2.3, 2.3)}, "both failed", "All models failed to train in all seeds"),
         (0.02, {"label_noise": 3.0}, "better", "higher"),
         (0.03, {"trained": (2.2, 0.3)}, "better", "higher"),
         (-0.03, {"trained": (0.3, 2.2)}, "worse", "lower"),
     ],
 )
-def test_the_answer_begins_with_the_test_and_training_result(gain, planted, outcome, said):
+def test_the_answer_has_the_test_and_training_result(gain, planted, outcome, said):
     found = gaining(gain, **planted)
     assert found.generalisation == outcome
-    assert said in sentences_of(answer_of([found]))[0]
+    assert said in answer_of([found])
 
 
 @pytest.mark.parametrize(
@@ -71,7 +76,7 @@ def test_the_answer_begins_with_the_test_and_training_result(gain, planted, outc
 def test_better_means_better_than_every_rival_and_a_diverged_one_costs_no_seed(twice, outcome, said):
     found = arm(five(0.02), rivals={0.5: five(-0.05), 2.0: twice[::-1]}, test_examples=360)
     assert (found.generalisation, found.seeds, found.seeds_needed) == (outcome, 5, {})
-    assert said in sentences_of(answer_of([found]))[3]
+    assert said in answer_of([found])
 
 
 def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
@@ -79,7 +84,7 @@ def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
     assert (found.generalisation, found.flatness) == ("worse", "sharper")
     assert found.values["accuracy_difference"].estimate == pytest.approx(0)
     assert re.search(
-        "2.00.* times as sharp as .* fair twin .* is 0.50 .* SAM twin reproduces 100 %", answer_of([found])
+        r"sharper \(2.00.* fair twin .* is 0.50 .* SAM twin matches .* from the fair twin \(100 %", answer_of([found])
     )
     assert arm(five(0.0), rivals={1.0: [None] * 5}, twin_is_centralized=False).generalisation == "centralized failed"
 
@@ -87,9 +92,9 @@ def test_a_non_linear_step_is_judged_by_the_rival_and_sam_by_the_fair_twin():
 @pytest.mark.parametrize(
     ("scale", "of_rival", "said"),
     [
-        ("fixed", "fixed", "2.00 times as sharp as centralized SGD's at fixed weight scale. The SAM twin clearly"),
-        ("partly fixed", "partly fixed", "2.00 times as sharp as centralized SGD's at partly fixed scale"),
-        ("fixed", "trained", "less sharp than centralized SGD's at the trained scale. The SAM twin reproduces"),
+        ("fixed", "fixed", "at fixed weight scale, D-SGD ends sharper (2.00 times as sharp). The SAM twin falls short"),
+        ("partly fixed", "partly fixed", "at partly fixed scale, D-SGD ends sharper (2.00 times"),
+        ("fixed", "trained", "at the trained scale, D-SGD ends flatter (0.50"),
     ],
 )
 def test_flatness_is_judged_at_the_scale_that_all_models_have(scale, of_rival, said):
@@ -100,14 +105,14 @@ def test_flatness_is_judged_at_the_scale_that_all_models_have(scale, of_rival, s
     rival[0][-1]["edge_scale"] = of_rival
     found = arm(own, rivals={2.0: rival}, test_examples=360)
     assert said in answer_of([found])
-    assert found.values["sharpness_ratio_dsgd"].estimate == pytest.approx(0.5)
+    assert found.values["sharpness_dsgd"].estimate == pytest.approx(1.0)
 
 
 def test_a_poor_learning_rate_asks_for_tuning_and_not_for_seeds():
     own = [history(seed, accuracy=0.6, gain=0.1 * (seed - 2)) for seed in range(5)]
     found = arm(own, rivals={0.5: five(0.13)}, test_examples=360)
     assert found.seeds_needed == {}
-    assert re.search("only 60 % .* poorly trained model is 50 % .* needs tuning", answer_of([found]))
+    assert re.search("only 60 % .* needs tuning before these comparisons", answer_of([found]))
 
 
 def test_no_seeds_are_advised_where_the_test_set_is_the_limit():
@@ -163,8 +168,8 @@ def test_the_difference_is_paired():
 @pytest.mark.parametrize("gains", [(0.03, 0.05), (0.02, 0.02), (0.0, 0.0), (0.05, -0.01, 0.04, 0.03, 0.0)])
 def test_a_lead_that_may_be_chance_asks_for_seeds_last(gains):
     found = arm([history(seed, gain=gain) for seed, gain in enumerate(gains)], test_examples=360)
-    first, *_, last = sentences_of(answer_of([found]))
-    assert "not clearly different" in first
+    *_, test_result, last = sentences_of(answer_of([found]))
+    assert "is undecided" in test_result
     assert len(gains) < int(re.search(r"--seeds (\d+)", last)[1]) <= found.seeds_needed["generalisation"]
 
 
@@ -178,21 +183,21 @@ def test_seeds_that_diverge_raise_the_number_and_are_mentioned():
     histories = [history(seed, gain=gain) for seed, gain in enumerate((0.05, -0.01, 0.04, 0.03, 0.0))]
     whole, half = (arm(histories, ["seed 9: inf"] * lost) for lost in (0, 5))
     assert half.seeds_needed["generalisation"] > whole.seeds_needed["generalisation"]
-    assert "Diverged runs are not counted" in answer_of([half])
+    assert "D-SGD diverged in 5 of 10 seeds" in answer_of([half])
 
 
 def test_settings_that_differ_get_their_own_clauses():
     answer = answer_of(in_sweep([gaining(0.0), gaining(0.04, sharp=0.75)], [{"n": 4}, {"n": 8}], [64]))
-    assert "+0.0 ± 0.2 points for n=4 and +4.0 ± 0.2 points for n=8" in answer
-    assert re.search(r"flatter for n=4 \(ratio 0.50 .* for n=8 \(ratio 0.75 ", answer)
+    assert "within 1 point for n=4 (+0.0 ± 0.2 points), and higher for n=8 (+4.0 ± 0.2 points)" in answer
+    assert "flatter in both settings (0.50 to 0.75 times as sharp)" in answer
 
 
 @pytest.mark.parametrize(
     ("sharp", "said"),
     [
-        ((0.5, 0.5, 2, 2, 0.5, 0.5), "flatter for topology=ring and topology=star and sharper for topology=torus."),
-        ((0.5, 2, 0.5, 2, 0.5, 2), "flatter for n=4 and sharper for n=8."),
-        ((2, 0.5, 0.5, 0.5, 0.5, 2), "sharper for topology=ring n=4 and topology=star n=8 and flatter for topology="),
+        ((0.5, 0.5, 2, 2, 0.5, 0.5), "flatter for topology=ring and star (0.50 times as sharp), and sharper for topo"),
+        ((0.5, 2, 0.5, 2, 0.5, 2), "flatter for n=4 (0.50 times as sharp), and sharper for n=8 (2.00"),
+        ((2, 0.5, 0.5, 0.5, 0.5, 2), "sharper for topology=ring n=4 and topology=star n=8 (2.00"),
     ],
 )
 def test_settings_are_named_and_not_counted(sharp, said):
@@ -208,7 +213,7 @@ def test_a_rival_that_wins_is_named_with_its_setting_and_lead():
 
 def test_the_advised_seeds_are_those_of_the_named_batch_size():
     arms = [replace(gaining(0.0), seeds_needed={"generalisation": total}) for total in (100, 20)]
-    (advice,) = further_findings(in_sweep(arms, [{}], [32, 512]))
+    advice = answer_of(in_sweep(arms, [{}], [32, 512]))
     assert advice.endswith("the test result at batch size 512 (--seeds 20).")
 
 
@@ -220,12 +225,12 @@ def test_heterogeneity_is_named_where_it_dominates(terms, dominates):
     assert ("data heterogeneity dominates" in answer) == dominates
 
 
-def test_notes_name_a_far_seed_and_a_failed_one(small):
-    histories = [history(0), history(1, gain=-0.45, trained=(2.2, 0.3)), history(2, gain=0.01)]
+def test_a_note_names_a_far_seed(small):
+    histories = [history(0), history(1, gain=-0.45), history(2, gain=0.01)]
     found = arm(histories, batch=16, seeds=[7, 8, 9])
     notes = " ".join(notes_of(Plan(small()), [found], histories))
     assert "Seed 8 is far from the others: its test accuracy is 35.0 % for D-SGD (others 80.0 % to 81.0 %)." in notes
-    assert "D-SGD failed to train in seed 8" in notes
+    assert "D-SGD failed" not in answer_of([found])
 
 
 def test_a_seed_that_is_far_for_every_model_gets_one_note(small):
@@ -241,7 +246,7 @@ def test_a_rivals_failed_seed_is_named(small):
     found = arm(five(0.0), batch=16, rivals={2.0: twice}, test_examples=360)
     assert "Centralized training at twice the rate failed in seed 3" in answer_of([found])
     (note,) = (note for note in notes_of(Plan(small()), [found], five(0.0)) if "eed 3" in note)
-    assert "2 times the learning rate failed to train in seed 3" in note
+    assert "2 times the rate failed to train in seed 3" in note
 
 
 @pytest.mark.parametrize(("loss", "noted"), [(0.6, True), (0.4, False)])
@@ -278,20 +283,8 @@ def random_arm(random, seeds, classes):
     return arm(histories, diverged, rivals, twin_is_centralized=linear, test_examples=360)
 
 
-def with_exponents(arms, random):
-    """Give each setting a rule for the learning rate, and exponents of both regularisers."""
-    exponents = [Interval(x, x - reach, x + reach, 5) for x in (-1, 0, 1) for reach in (0.05, 2)]
-    drawn = {str(one.settings): (random.choice([0, 0.5, 1, 1]), *random.choices(exponents, k=2)) for one in arms}
-    changed = []
-    for one in arms:
-        rule, own, centralized = drawn[str(one.settings)]
-        values = one.values | {"power": own, "power_centralized": centralized}
-        changed.append(replace(one, lr=0.01 * one.batch**rule, values=values))
-    return changed
-
-
 @pytest.mark.slow
-def test_every_answer_has_at_most_four_short_sentences_and_counts_no_settings():
+def test_any_sweep_fits_one_screen_and_tells_its_sharpness_and_sams_outcome():
     random = Random(0)
     pools = [
         [random_arm(random, seeds, classes) for _ in range(20)] for seeds in (1, 2, 5) for classes in (True, False)
@@ -300,24 +293,28 @@ def test_every_answer_has_at_most_four_short_sentences_and_counts_no_settings():
     sweeps = [[{}], [{"n": n} for n in (4, 8)], [{"topology": f"graph_{k}", "n": n} for k in range(5) for n in (4, 8)]]
     sweeps.append([{"optimizer": f"{{name: sgd, momentum: 0.{k}, weight_decay: 0.0005}}"} for k in range(3)])
     shapes = set()
-    for _ in range(900):
+    for _ in range(300):
         settings, batches = random.choice(sweeps), random.choice([[64], [64, 512], [16, 64, 256, 1024]])
         pool = random.sample(random.choice(pools), random.choice([1, 2, 15]))
         arms = in_sweep(random.choices(pool, k=len(settings) * len(batches)), settings, batches)
-        arms = with_exponents(arms, random) if len(batches) > 1 else arms
+        rule = random.choice([0, 0.5, 1, 1])
+        arms = [replace(one, lr=0.01 * one.batch**rule) for one in arms]
         answer = answer_of(arms)
-        sentences = sentences_of(answer)
-        assert len(sentences) <= 4, answer
-        assert not re.search(r"(\d|none) of \d+ (?!seeds)", " ".join([answer, *further_findings(arms)])), answer
-        words = [re.sub(r" \[.*?\]| ± \S+", "", sentence).split() for sentence in sentences]
-        assert max(map(len, words)) <= 25, answer
-        assert not re.search(r";|  | [,.]|,,|None|nan|minim|generalis", answer), answer
-        assert not any("--seeds" in sentence for sentence in sentences[:-1]), answer
+        caveats = [*further_findings(arms), *["A long note. " * 20] * random.choice([0, 1, 30])]
+        broken = dict.fromkeys(CHECKS, "")
+        found = Found(answer, "A setting. " * 50, broken, dict(enumerate(arms)), None, table_of(arms), None, caveats)
+        screen = in_text(replace(found, caveats=caveats, folder=Path("out")).summary())
+        assert len(screen.splitlines()) <= 38, screen
+        assert answer.split() == screen.partition("\n\n")[0].split()
+        assert not re.search(r";|  | [,.]|,,|None|nan|minim|generalis|unclear", answer), answer
+        if any(one.seeds for one in arms):
+            assert re.match("Compared with .*(flatter|sharp)", sentences_of(answer)[0]), answer
+            assert "SAM" in " ".join(sentences_of(answer)[1:3]), answer
         for one in arms:
             if one.generalisation == "better" and one.values["accuracy_difference"].n:
                 leads = [one.values[f"accuracy_difference_vs_{rival}"] for rival in one.rivals]
                 assert all(lead.lo > 0 for lead in leads if lead.n == one.seeds), answer
-        shapes |= {re.sub(r"[\d.]+", "#", sentence) for sentence in sentences}
+        shapes |= {re.sub(r"[\d.]+", "#", sentence) for sentence in sentences_of(answer)}
     assert len(shapes) > 200
 
 

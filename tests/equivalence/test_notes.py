@@ -3,21 +3,22 @@
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
 from dsgd.study.equivalence.findings import Arm
-from dsgd.study.equivalence.found import BREAKS_NONE, Found
-from dsgd.study.equivalence.notes import _of_scale
+from dsgd.study.equivalence.found import Found
+from dsgd.study.equivalence.notes import caveats_of
+from dsgd.study.equivalence.plan import Plan
+from tests.helpers.planted_arms import arm, history
 
 
-def found_with(notes):
+def found_with(notes, caveats=()):
     arms = {32: Arm(32, {}, {}, ("centralized", "average_direction_sam"))}
     table = Table("Numbers", ["quantity", "value"], [["share", "0.5"]], "A caption")
-    return Found("An answer.", "A setting", {}, arms, None, table, Figure("A figure", "<svg/>"), notes)
+    return Found("An answer.", "A setting", {}, arms, None, table, Figure("A figure", "<svg/>"), notes, caveats=caveats)
 
 
-def test_the_text_ends_with_notes_only_if_there_are_some():
+def test_the_text_has_the_caveats_but_no_other_note():
     without = repr(found_with([]))
-    assert without.endswith(BREAKS_NONE)
-    assert repr(found_with(["one"])) == f"{without}\n\nNote: one"
-    assert repr(found_with(["one", "two"])) == f"{without}\n\nNotes:\n- one\n- two"
+    assert repr(found_with(["one", "two"])) == without
+    assert repr(found_with(["one", "two"], ["one"])) == f"{without}\nNote: one"
 
 
 def test_the_markdown_ends_with_notes_only_if_there_are_some():
@@ -26,7 +27,7 @@ def test_the_markdown_ends_with_notes_only_if_there_are_some():
     assert found_with(["one", "two"]).markdown() == f"{without}\n## Notes\n\n- one\n- two\n"
 
 
-def test_each_reason_for_a_trained_scale_is_noted_once():
-    rows = [{"edge_scale_reason": "tied"}, {}, {"edge_scale_reason": None}, {"edge_scale_reason": "tied"}]
-    (note,) = _of_scale([], rows)
+def test_each_reason_for_a_trained_scale_is_noted_once(small):
+    histories = [[row | {"edge_scale_reason": "tied"} for row in history(seed)] for seed in range(2)]
+    (note,) = caveats_of(Plan(small()), [arm(histories)], histories)
     assert note.startswith("Some weights keep their trained scale (tied)")

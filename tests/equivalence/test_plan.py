@@ -1,6 +1,7 @@
 """The runs that are planned, the arguments that are refused, and the assumptions that a run breaks."""
 
 from functools import partial
+from statistics import fmean
 
 import pytest
 import torch
@@ -9,8 +10,9 @@ import dsgd
 from dsgd.algorithms import ALGORITHMS
 from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Partial
+from dsgd.metrics import Explained
 from dsgd.study.equivalence.assumptions import broken
-from dsgd.study.equivalence.plan import Plan
+from dsgd.study.equivalence.plan import Plan, plans_of
 from dsgd.training.run import twin_names
 from tests.helpers.algorithms import fitting
 
@@ -57,10 +59,29 @@ def test_any_schedule_follows_the_batch_size_by_the_option_or_by_the_run(small, 
 
 def test_the_twins_are_fair_and_those_of_the_run_join_them(small):
     ((run,),) = Plan(small(twins=["own_spread", "centralized"], fair_twins=False), seeds=1).runs.values()
-    assert (run.fair_twins, twin_names(run.twins)) == (
-        True,
-        ("centralized", "rotated", "own_spread", "antithetic_rotation"),
-    )
+    assert (run.fair_twins, twin_names(run.twins)) == (True, ("centralized", "rotated", "own_spread"))
+
+
+@pytest.mark.parametrize("orders", [False, True])
+def test_the_antithetic_twin_and_the_shrunken_deviations_come_with_the_orders(small, orders):
+    run = Plan(small(), orders=orders).first
+    (explained,) = (metric for metric in run.metrics if isinstance(metric, Explained))
+    assert ("antithetic_rotation" in twin_names(run.twins), explained.shrink_at) == (orders, 5 if orders else None)
+
+
+@pytest.mark.parametrize(
+    ("partition", "baseline", "is_trained"),
+    [("iid", None, True), ("iid", False, False), ("dirichlet", None, False), ("dirichlet", True, True)],
+)
+def test_on_non_iid_data_the_baseline_is_trained_only_on_request(small, partition, baseline, is_trained):
+    run = Plan(small(task={"name": "digits", "partition": partition}), baseline=baseline).first
+    assert ("spectral_sam" in twin_names(run.twins)) == is_trained
+
+
+def test_one_total_batch_size_has_one_learning_rate_in_the_whole_sweep(small):
+    plans = plans_of(dsgd.grid(small, n=[4, 8], lr=[0.1, 0.3]), batches=(32, 64), rate="scaled")
+    for key, plan in plans.items():
+        assert [runs[0].when(0).lr for runs in plan.runs.values()] == pytest.approx([2 * key["lr"], 4 * key["lr"]])
 
 
 @pytest.mark.parametrize(
@@ -85,10 +106,23 @@ def test_two_replicas_get_gaussian_points_since_a_rotation_would_give_their_own(
     assert twin_names(run.twins) == ("centralized", "average_direction_sam")
 
 
-def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_gossip(small):
-    assert Plan(small()).steps == [5, 10, 15, 20]
-    assert Plan(small(steps=2)).steps == [1, 2]
-    assert Plan(small(local_steps=5)).steps == [4, 8, 12, 16, 20]
+def test_the_gradients_are_compared_at_the_middles_of_intervals_and_of_rounds(small):
+    assert Plan(small()).steps == [5, 15]
+    assert Plan(small(steps=40), batches=(16, 32)).steps == [5, 15, 25, 35]
+    assert Plan(small(steps=2), points=4).steps == [1, 2]
+    assert Plan(small(local_steps=5)).steps == [7, 17]
+    assert Plan(small(), points=0).steps == []
+
+
+@pytest.mark.parametrize("points", [2, 4])
+@pytest.mark.parametrize("power", [1, 2])
+def test_a_cosine_schedule_does_not_bias_the_mean_over_the_points(small, points, power):
+    """Centralized SGD's regulariser goes as the learning rate, and D-SGD's as its square."""
+    run = small(learning_rate="cosine", steps=400)
+    at_points, at_all = (
+        fmean(run.when(t).lr ** power for t in ts) for ts in (Plan(run, points=points).steps, range(400))
+    )
+    assert at_points == pytest.approx(at_all, rel=0.01)
 
 
 @pytest.mark.parametrize(
@@ -96,7 +130,8 @@ def test_points_are_spread_over_the_training_and_avoid_the_moment_after_a_rare_g
     [
         ("seeds", {}, {"seeds": 0}),
         ("seeds", {}, {"seeds": [0, 1]}),
-        ("points", {}, {"points": 0}),
+        ("points", {}, {"points": -1}),
+        ("points", {}, {"points": 0, "orders": True}),
         ("examples", {}, {"examples": 1.5}),
         ("batches", {}, {"batches": [10]}),
         ("batches", {}, {"batches": [8, 8]}),

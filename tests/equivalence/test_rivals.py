@@ -112,7 +112,7 @@ def test_a_diverged_rival_costs_no_seed_and_readers_see_only_the_users_runs(smal
     arm = found.arms[8]
     assert (arm.seeds, arm.diverged, arm.values["test_loss_centralized_x1e+200"].n) == (2, (), 0)
     assert any("diverged in seeds 0 and 1" in note for note in found.notes)
-    assert [row[1] for row in found.table.rows if row[0] == "seeds that diverged: centralized ×1e+200"] == ["2"]
+    assert [row[1] for row in found.table.rows if row[0] == "seeds that failed: centralized ×1e+200"] == ["2 of 2"]
     assert "centralized AdamW" in found.answer
     assert "warning" not in capsys.readouterr().err
 

@@ -50,7 +50,27 @@ def test_runs_with_all_metrics_are_continued(dsgd_command):
     shutil.rmtree(runs[0])
     status, out, err = dsgd_command("resume", "stored", "--json")
     assert status == 0, err
-    assert (json.loads(out)["answer"], len([*Path("stored/runs").iterdir()])) == (stored["answer"], len(runs))
+    assert len([*Path("stored/runs").iterdir()]) == len(runs)
+    for arm, then in zip(json.loads(out)["arms"], stored["arms"], strict=True):
+        for name in ("share", "regulariser", "compared_ratio_dsgd", "test_loss_dsgd"):
+            assert arm["values"][name]["estimate"] == pytest.approx(then["values"][name]["estimate"]), name
+
+
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.parametrize(
+    ("settings", "asked", "said"),
+    [
+        ({"learning_rate": "cosine"}, {}, "decaying learning rate biases"),
+        ({"n": [3, 6]}, {"rate": "scaled"}, "different learning rates at one total batch size"),
+        ({}, {"points": 0}, "points=0"),
+    ],
+)
+def test_runs_that_todays_plan_cannot_use_are_kept_with_their_answer(settings, asked, said, dsgd_command):
+    shutil.copytree(RELEASED / "0.7.0/folders/batches", "stored")
+    before = contents()
+    with pytest.raises(ConfigError, match=f"^stored: .*{said}.* keeps its answer"):
+        dsgd.equivalence(task="digits", steps=4, **{"n": 3} | settings, batches=[6, 12], **asked, out="stored")
+    assert contents() == before
 
 
 @pytest.mark.parametrize("folder", FINISHED)

@@ -1,6 +1,7 @@
 """`dsgd equivalence` over several settings, and on runs where the answer needs a reason."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -31,10 +32,12 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, mon
     assert Path("swept/answer.pdf").read_bytes().startswith(b"%PDF")
     assert Path("swept/accuracy.pdf").read_bytes().startswith(b"%PDF")
     for arm in found["arms"]:
-        cells = f"{arm['settings']['topology']} & {100 * arm['values']['share']['estimate']:.0f} \\%"
+        cells = f" & {100 * arm['values']['share']['estimate']:.0f} \\% \\\\"
         assert cells in Path("swept/answer.tex").read_text("utf-8")
-        accuracies = (100 * arm["values"][f"test_accuracy_{model}"]["estimate"] for model in ("dsgd", "fair_twin"))
-        assert "{:.1f} \\% & {:.1f} \\%".format(*accuracies) in Path("swept/answer.tex").read_text("utf-8")
+        for label, model in (("D-SGD", "dsgd"), ("centralized", "fair_twin")):
+            accuracy = 100 * arm["values"][f"test_accuracy_{model}"]["estimate"]
+            row = rf"{arm['settings']['topology']} & .*{label} & {accuracy:.1f} "
+            assert re.search(row, Path("swept/answer.tex").read_text("utf-8"))
     assert len([*Path("swept/runs").glob("centralized*")]) == 2  # both topologies share them
     table = dsgd_command("table", "swept")[1]
     assert ("exponential" in table, "twins" in table, "centralized" in table) == (True, False, False)
@@ -53,7 +56,11 @@ def test_an_arm_of_a_sweep_has_the_numbers_of_its_run_with_or_without_the_baseli
     alone = dsgd.equivalence(runs[Key(n=4)], batches=[16, 32], baseline=False, **QUICK)
     assert [*swept.arms] == [Key(n=n, batch=batch) for n in (2, 4) for batch in (16, 32)]
     values = swept.arms[Key(n=4, batch=32)].values
-    assert alone.arms[32].values == {name: one for name, one in values.items() if "spectral_sam" not in name} != values
+    assert (
+        alone.arms[32].values
+        == {name: one for name, one in values.items() if not re.search("spectral_sam|in_n", name)}
+        != values
+    )
     assert (swept.power, alone.power) == (None, values["power"])
     assert alone.power.n == 1
 
@@ -72,20 +79,20 @@ def test_a_refusal_names_the_setting(small):
 @pytest.mark.filterwarnings("error")
 def test_non_iid_data_get_a_reason_and_one_note_in_place_of_warnings(small, tmp_path):
     run = small(task={"name": "digits", "train_size": 64, "partition": "dirichlet"}, steps=2)
-    found = dsgd.equivalence(run, **QUICK, out=tmp_path)
-    ((*_, row),) = dsgd.load_runs(tmp_path).values()
-    printed = " ".join(str(found).split())
+    found = dsgd.equivalence(run, **QUICK, baseline=True, out=tmp_path)
+    ((_, row, _),) = dsgd.load_runs(tmp_path).values()
+    printed = " ".join(str(found.table).split())
     assert f"heterogeneity term {row['explained_heterogeneity'] / row['explained_drift']:.2f} " in printed
     assert f"common loss {100 * row['explained_common_share']:.0f} %" in printed
-    assert found.arms[16].values["shrunk_16"].estimate == row["explained_shrunk_16"]
-    assert sum("non-IID" in note for note in found.notes) == 1
+    assert sum("non-IID" in note for note in found.caveats) == 1
+    assert "SAM baseline" not in str(dsgd.equivalence(run, **QUICK))
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_quadratic_loss_has_nothing_to_explain(small):
-    found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01, steps=4), **QUICK)
-    assert "D-SGD's test accuracy" in found.answer
+    found = dsgd.equivalence(small(task="regression", model="linear", lr=0.01, steps=4), **QUICK, orders=True)
+    assert "test accuracy" in found.answer
     assert "SAM has nothing to explain" in found.answer
     assert found.arms[16].values["antithetic_path_share"].estimate == pytest.approx(0, abs=1e-3)
     assert not any("explained" in row[0] for row in found.table.rows)

@@ -4,10 +4,10 @@ import math
 from dataclasses import replace
 from itertools import product
 
-from dsgd.statistics import Interval
 from dsgd.study.equivalence.comparison import compared
 from dsgd.study.equivalence.final_models import EXAMPLE_COLUMNS, with_final_models
 from dsgd.study.equivalence.findings import DSGD, arm_of, column_of
+from dsgd.study.equivalence.trends import with_exponents
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)
@@ -32,6 +32,7 @@ def history(
     fit=0.0,
     disagreement=0.0,
     regulariser=1.0,
+    sam=None,
 ):
     """The twins end with `accuracy` and a test loss of 0.5, and D-SGD with `accuracy + gain` and `loss`.
 
@@ -39,10 +40,13 @@ def history(
     twin, and the SAM twin `twin` times. `terms` are the lengths of SAM's term, heterogeneity term and remainder.
     No test loss is below the training loss, to which noisy labels then add `label_noise`.
     D-SGD's training accuracy is higher by `fit`. `disagreement` is the standard deviation of its gain over examples.
+    `sam` has the SAM twin's accuracy, test loss and training loss, if they are not the other twin's.
     """
     off = scatter * WOBBLE[seed % len(WOBBLE)]
     ends = {"{}_mean_model": (accuracy + gain, loss + off / 100, trained[0])}
     ends |= {f"{name}_{{}}": (accuracy, 0.5, trained[1]) for name in TWINS}
+    if sam:
+        ends["rotated_{}"] = sam
     rows = []
     for step in range(0, 21, 2):
         row = {"step": step, "lr": 0.5}
@@ -87,7 +91,7 @@ def completed(history):
     return rows
 
 
-def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), **fields):
+def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), pool=0, **fields):
     """`rivals` has the histories by factor, with None for a seed that diverged."""
     histories = [*map(completed, histories)]
     by_seed = dict(zip(seeds or range(len(histories)), histories, strict=True))
@@ -95,14 +99,11 @@ def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), **
         factor: {seed: completed(rows) for seed, rows in enumerate(own) if rows}
         for factor, own in (rivals or {}).items()
     }
-    found = replace(arm_of(batch, histories, twins, diverged, seeds), lr=0.5, **{"test_examples": 360} | fields)
+    found = replace(arm_of(batch, by_seed, twins, diverged, pool), lr=0.5, **{"test_examples": 360} | fields)
     return compared(with_final_models(found, by_seed, finished))
 
 
 def in_sweep(arms, settings, batches):
     """Give the arms each combination of swept settings and batch size."""
-    power = {"power": Interval(-1.0, None, None, 1)} if len(batches) > 1 else {}
-    return [
-        replace(one, settings=setting, batch=batch, values=one.values | power, lr=0.5)
-        for one, (setting, batch) in zip(arms, product(settings, batches), strict=True)
-    ]
+    pairs = zip(arms, product(settings, batches), strict=True)
+    return with_exponents([replace(one, settings=setting, batch=batch, lr=0.5) for one, (setting, batch) in pairs])

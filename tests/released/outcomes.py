@@ -762,8 +762,9 @@ def reused_with_regularisers(copy, attempt):
     arms, stored = attempt.value.arms, read_json(copy.frozen / "equivalence.json")["arms"]
     assert [arm["batch"] for arm in stored] == [*arms] == [6, 12]
     for arm in stored:
-        for name in ("regulariser", "regulariser_centralized", "power_centralized"):
-            assert arms[arm["batch"]].values[name].estimate == pytest.approx(arm["values"][name]["estimate"])
+        # The release omitted the factor of drawing from 48 examples without replacement.
+        for name, factor in (("regulariser", 1), ("regulariser_centralized", (48 - arm["batch"]) / 47)):
+            assert arms[arm["batch"]].values[name].estimate == pytest.approx(factor * arm["values"][name]["estimate"])
 
 
 # What a finished run stores

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.tables import _test_result, hundredths
+from dsgd.study.equivalence.tables import _verdicts, hundredths
 from tests.helpers.planted_arms import arm, history
 
 
@@ -18,5 +18,5 @@ def test_a_tiny_ratio_has_no_sign_and_a_huge_one_an_exponent():
 
 def test_a_lead_that_other_learning_rates_leave_unclear_is_one_at_the_same_rate():
     better = better_arm()
-    assert _test_result(better) == "better"
-    assert _test_result(replace(better, generalisation="unclear")) == "better at the same lr"
+    assert _verdicts(better)["test result"] == "better"
+    assert _verdicts(replace(better, generalisation="unclear"))["test result"] == "better at the same lr"

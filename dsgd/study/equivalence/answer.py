@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import accumulate
 
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.clauses import Where, counted, first_short, listed, named, numbered, outcomes
+from dsgd.study.equivalence.clauses import Where, counted, first_short, lines_of, listed, named, numbered, outcomes
 from dsgd.study.equivalence.comparison import (
     ACCURACY_MARGIN,
     BETTER,
@@ -37,7 +38,7 @@ from dsgd.study.equivalence.comparison import (
     same_rate_outcome,
     twin_test_result,
 )
-from dsgd.study.equivalence.final_models import peers_of, reference_of, untrained_seeds
+from dsgd.study.equivalence.final_models import is_untrained, peers_of, reference_of, untrained_seeds
 from dsgd.study.equivalence.findings import DSGD, NOTHING, SAME_RATE, Arm, excludes, value_of
 from dsgd.study.equivalence.power import most_feasible
 from dsgd.study.equivalence.tables import (
@@ -54,7 +55,7 @@ from dsgd.study.equivalence.tables import (
 from dsgd.study.equivalence.trend_answer import claim_topic, ratio_topic, regulariser_topics
 from dsgd.study.equivalence.trends import places_of, trends_of
 
-MOST_SENTENCES = 9
+MOST_LINES = 21  # of the answer in a terminal
 NEXT_SEEDS = 10  # the most that an estimate from few seeds asks for at once
 OPEN = {"generalisation": "the test result", "flatness": "the sharpness", "SAM": "SAM's part"}  # in the reader's order
 MARGINS = {"accuracy": f"{100 * ACCURACY_MARGIN:g} point", "loss": f"{100 * LOSS_MARGIN:g} %"}
@@ -66,12 +67,19 @@ Some = Callable[[Sequence[Arm]], str]  # says something of some arms
 
 def answer_of(arms: Sequence[Arm]) -> str:
     """Return the answer about arms that have been `compared`."""
-    return " ".join(_sentences(arms)[:MOST_SENTENCES])
+    sentences = _sentences(arms)
+    return " ".join(sentences[: _count_fitting(sentences)])
 
 
 def further_findings(arms: Sequence[Arm]) -> list[str]:
     """Return the sentences for which the answer has no room."""
-    return _sentences(arms)[MOST_SENTENCES:]
+    sentences = _sentences(arms)
+    return sentences[_count_fitting(sentences) :]
+
+
+def _count_fitting(sentences: Sequence[str]) -> int:
+    heights = accumulate(len(lines_of(sentence)) for sentence in sentences)
+    return max(1, sum(height <= MOST_LINES for height in heights))
 
 
 def sentences_of(answer: str) -> list[str]:
@@ -86,7 +94,7 @@ def _sentences(arms: Sequence[Arm]) -> list[str]:
     later = []
     for index, trends in enumerate(trends_of(arms).values()):
         regularisers = regulariser_topics(trends, common_name(arms))
-        ratio = ratio_topic(trends, common_name(arms), names_range=not regularisers)
+        ratio = ratio_topic(trends, common_name(arms))
         if index == 0:
             topics += [*regularisers, ratio, claim_topic(trends)]
         else:
@@ -130,10 +138,9 @@ def _sharpness(arms: Sequence[Arm]) -> list[str]:
     }
 
     def ratios(some: Sequence[Arm]) -> str:
-        text = spanned([value_of(arm, RATIO) for arm in some], hundredths)
-        if not text or (has_decided and some[0].flatness == "unclear"):
+        if some[0].flatness == "unknown" or (has_decided and some[0].flatness == "unclear"):
             return ""
-        return f"{text} times as sharp"
+        return f"{spanned([value_of(arm, RATIO) for arm in some], hundredths)} times as sharp"
 
     clauses = _outcomes(arms, lambda arm: phrases[arm.flatness], ratios, subject)
     return [f"compared with {common_reference(arms)}{scale_of(arms)}, {clause}" for clause in clauses]
@@ -142,7 +149,7 @@ def _sharpness(arms: Sequence[Arm]) -> list[str]:
 def _control(arms: Sequence[Arm]) -> list[str]:
     """Give a single arm's ratio to the fair twin, if the sentence before was about another model."""
     arm, ratio = arms[0], value_of(arms[0], TWIN_RATIO)
-    if len(arms) > 1 or not (has_separate_twin(arm) and ratio.n):
+    if len(arms) > 1 or arm.flatness == "unknown" or not (has_separate_twin(arm) and ratio.n):
         return []
     return [f"compared with its fair twin (the same steps, exact averaging), it is {hundredths(ratio)} times as sharp"]
 
@@ -176,6 +183,8 @@ def _sam(arms: Sequence[Arm]) -> list[str]:
             return f"{spanned([value_of(arm, SHARE) for arm in some], percent)} of it"
         return ""
 
+    if all(arm.conclusion == NO_DIFFERENCE for arm in arms):
+        return [phrases[NO_DIFFERENCE]]
     wordings = []
     for wording in _outcomes(arms, phrase, numbers, subject):
         before, first, after = wording.partition(change)
@@ -338,7 +347,7 @@ def _rival(arm: Arm) -> list[str]:
     claim = f"against {arm.compared_with} at {rate} the learning rate{chosen}, {score}"
     clauses = [claim, f"{score} against {rate} the centralized rate"]
     ratio = value_of(arm, f"sharpness_ratio_vs_{rival}")
-    if ratio.n:
+    if ratio.n and not is_untrained(arm):
         clauses.insert(0, f"{claim} and {sharp.format(hundredths(ratio))}{scale_of([arm])}")
     return clauses
 

@@ -9,7 +9,7 @@ from textwrap import wrap
 from dsgd.study.equivalence.trends import BATCH, Place
 
 WIDTH = 100  # of the terminal
-MOST_LINES = 2  # of a sentence
+MOST_LINES = 3  # of a sentence
 INTERVAL = re.compile(r" \[[^\]]*\]| ± \S+")
 NO_BREAK = "\N{NO-BREAK SPACE}"
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from statistics import fmean
 
 from dsgd.statistics import FEW_SEEDS, Interval
-from dsgd.study.equivalence.final_models import UNSEEN, reference_of
+from dsgd.study.equivalence.final_models import UNSEEN, is_untrained, reference_of
 from dsgd.study.equivalence.findings import (
     DSGD,
     FAIR_TWIN,
@@ -54,6 +54,8 @@ def _conclusion(arm: Arm) -> str:
     """Compare the SAM twin's change of sharpness with D-SGD's."""
     if arm.conclusion == NOTHING:
         return NOTHING
+    if is_untrained(arm):
+        return "unclear"
     if len({*arm.failed.get(arm.twins[1], ())} - {*arm.failed.get(DSGD, ())}) > arm.seeds / 2:
         return TWIN_FAILED
     share, ratio = value_of(arm, SHARE), value_of(arm, TWIN_RATIO)
@@ -260,7 +262,7 @@ def _margin(arm: Arm, model: str, measure: str) -> float:
 
 def _flatness(arm: Arm) -> str:
     ratio = value_of(arm, RATIO)
-    if not ratio.n:
+    if not ratio.n or is_untrained(arm):
         return "unknown"
     if change := change_of(ratio):
         return "flatter" if change < 0 else "sharper"

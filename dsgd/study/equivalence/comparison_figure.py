@@ -121,6 +121,8 @@ def _draw(axes: Axes, arm: Arm, names: Sequence[str], style: dict[str, Any]) -> 
             offset, side = (7, 2), "left"
             if x < (value_of(arm, f"compared_sharpness_{DSGD}").estimate or 0.0):  # away from D-SGD and its twins
                 offset, side = (-7, -8), "right"
+            if failed:  # the longer text would cross the axis
+                offset, side = (0, -14), "left"
             axes.annotate(text, means[-1], offset, textcoords="offset points", ha=side, fontsize=9)
     if means:
         axes.plot(*zip(*means, strict=True), **style)

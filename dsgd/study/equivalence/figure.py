@@ -206,7 +206,7 @@ def _shrinking(axes: Axes, arms: Sequence[Arm]) -> str:
 def _terms(axes: Axes, arms: Sequence[Arm]) -> str:
     for place, (name, label) in enumerate(TERM_LABELS.items()):
         _quantity(axes, arms, name, _uncoloured(place, label, TERM_MARKERS[place]), beside=0.1 * (place - 1))
-    axes.set(title="Terms of the gradient difference", ylabel="relative length")
+    axes.set(title="Terms of the difference", ylabel="relative length")
     axes.set_ylim(bottom=min(0.0, axes.dataLim.y0))
     return "On sharded data, the gradient difference is the sum of these three vectors."
 
@@ -290,7 +290,8 @@ def _mark_positions(axes: Axes, trends: Sequence[Trend]) -> None:
     labels = []
     for position, texts in remarks.items():
         number = f"{position:.3g}" if isinstance(position, float) else str(position)
-        labels.append(f"{number}\n{min(texts)}" if axis in (BATCH, GAP) and len(texts) == 1 else number)
+        has_remark = axis == GAP or (axis == BATCH and len(texts) == 1)
+        labels.append("\n".join([number, *sorted(texts)]) if has_remark else number)
     axes.set_xticks([*remarks], labels)
     axes.set_xticks([], minor=True)
     axes.set_xlabel(axis)

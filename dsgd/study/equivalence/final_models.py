@@ -91,10 +91,9 @@ def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mappin
     references = {name: by_factor[factor] for name, factor in factors.items()} | {FAIR_TWIN: twin}
     models = {name: _Model(histories, name) for name in (DSGD, *arm.twins[1:])} | references
     arm = replace(arm, scale=_common_scale(models.values()), failed=_failed_seeds(arm, models))
-    # Where no model has trained, as in a short trial, all keep their numbers.
-    untrained = untrained_seeds(arm)
-    for name, failed in arm.failed.items():
-        models[name] = replace(models[name], left_out={*failed} - untrained)
+    if not is_untrained(arm):  # a short trial keeps its numbers, and gets no verdict
+        for name, failed in arm.failed.items():
+            models[name] = replace(models[name], left_out=failed)
 
     for name, model in models.items():
         for split in ("test", "train"):
@@ -130,6 +129,11 @@ def peers_of(arm: Arm) -> tuple[str, ...]:
 def untrained_seeds(arm: Arm) -> set[int]:
     """Return the seeds in which all three of them failed to train."""
     return set.intersection(*({*arm.failed.get(model, ())} for model in peers_of(arm)))
+
+
+def is_untrained(arm: Arm) -> bool:
+    """True if they failed in every seed."""
+    return untrained_seeds(arm) == {*arm.by_seed}
 
 
 def _failed_seeds(arm: Arm, models: Mapping[str, _Model]) -> dict[str, tuple[int, ...]]:

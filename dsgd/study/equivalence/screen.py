@@ -15,7 +15,7 @@ from dsgd.study.equivalence.clauses import WIDTH, lines_of
 
 HEIGHT = 38  # lines; two more tell the work and the data before the training
 LEAST_TABLE = 8  # lines that no caveat takes from the table
-LEGEND = "The SAM twin is one model perturbed like the replicas. [ ] and ± are 95 % confidence intervals."
+LEGEND = "The SAM twin is one model perturbed like the replicas. Brackets and ± are 95 % confidence intervals."
 # The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
 NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 

@@ -294,8 +294,9 @@ def _tenths(found: Interval) -> str:
 
 
 def _share(arm: Arm) -> Interval:
-    """Return SAM's fraction of the change in sharpness; none without a change, where it is only noise."""
-    return value_of(arm, SHARE) if change_of(value_of(arm, TWIN_RATIO)) else MISSING
+    """Return SAM's fraction of the change in sharpness; none where it is only noise, or has no bounds."""
+    share = value_of(arm, SHARE)
+    return share if change_of(value_of(arm, TWIN_RATIO)) and share.lo is not None else MISSING
 
 
 def _verdicts(arm: Arm) -> dict[str, str]:

@@ -30,7 +30,7 @@ def regulariser_topics(trends: Sequence[Trend], name: str) -> list[list[str]]:
     """Return one topic if both regularisers fit into a sentence with their exponents, and else one for each."""
     if not _has_points(trends):
         return []
-    opening = _range([trend.fitted if trend.power().n else trend for trend in trends])
+    opening = _range(_fitted(trends))
     own = _outcomes(trends, f"{name}'s regulariser ", _own_direction, _exponents(REGULARISER, "exponent "))
     own = [f"{opening}, {clause}" for clause in own]
     subject = "centralized SGD's "
@@ -40,6 +40,10 @@ def regulariser_topics(trends: Sequence[Trend], name: str) -> list[list[str]]:
     if is_short(both := f"{own[0]}, and {centralized[0]}"):
         return [[both]]
     return [own, [clause.replace(subject, f"{subject}regulariser ", 1) for clause in centralized]]
+
+
+def _fitted(trends: Sequence[Trend]) -> list[Trend]:
+    return [trend.fitted if trend.power().n else trend for trend in trends]
 
 
 def _has_points(trends: Sequence[Trend]) -> bool:
@@ -58,8 +62,12 @@ def _outcomes(
 
 def _exponents(name: str, label: str = "") -> Callable[[Sequence[Trend]], str]:
     def text(trends: Sequence[Trend]) -> str:
-        exponents = spanned([trend.power(name) for trend in trends], hundredths)
-        return label + exponents if exponents else ""
+        powers = [trend.power(name) for trend in trends]
+        if not powers[0].n:
+            return "no seed has trained with a positive one throughout"
+        seeds = max(arm.seeds for arm in trends[0].arms)
+        of_some = f", from {powers[0].n} of {seeds} seeds" if len(trends) == 1 and powers[0].n < seeds else ""
+        return f"{label}{spanned(powers, hundredths)}{of_some}"
 
     return text
 
@@ -153,23 +161,26 @@ def _verdict(trend: Trend) -> str:
     return VERDICTS.get(_own_direction(trend), OPEN)
 
 
-def ratio_topic(trends: Sequence[Trend], name: str, names_range: bool) -> list[str]:
+def ratio_topic(trends: Sequence[Trend], name: str) -> list[str]:
     """Say how D-SGD's sharpness relative to centralized training's changes along the axis."""
 
     def ends(some: Sequence[Trend]) -> str:
-        ratios = [value_of(arm, RATIO).estimate for arm in some[0].arms if value_of(arm, RATIO).n]
+        ratios = [value_of(arm, RATIO).estimate for arm in some[0].arms]
         return f"from {ratios[0]:.2f} to {ratios[-1]:.2f}" if len(some) == 1 else ""
 
-    opening = _range(trends) if names_range else "over that range"
+    said = _range(_fitted(trends)) if _has_points(trends) else ""  # by the sentence on the regularisers
+    judged = [trend.keeping(lambda arm: arm.flatness != "unknown" and value_of(arm, RATIO).n > 0) for trend in trends]
+    trends = [trend for trend in judged if len({*trend.positions}) > 1]
+    if not trends:
+        return []
+    opening = "over that range" if _range(trends) == said else _range(trends)
     caveat = ", and the learning rate alone may cause these trends" if _follows_rate(trends) else ""
     clauses = _outcomes(trends, f"{name}'s sharpness ratio ", _ratio_direction, ends)
     return [f"{opening}, {clause}{caveat}" for clause in clauses]
 
 
 def _ratio_direction(trend: Trend) -> str:
-    arms = [arm for arm in trend.arms if value_of(arm, RATIO).n]
-    if len(arms) < 2:
-        return ""
+    arms = trend.arms
     if all(is_within(value_of(arm, RATIO), 1 / SHARPNESS_MARGIN, SHARPNESS_MARGIN) for arm in arms):
         return "stays near 1"
     changes = {change_of(ratio_change(*pair)) for pair in pairwise(arms)}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -45,7 +45,11 @@ class Trend:
     @cached_property
     def fitted(self) -> Trend:
         """Return the part of the trend in which D-SGD has a regulariser. Equal or diverged replicas have none."""
-        kept = [index for index, arm in enumerate(self.arms) if self._positive(arm, REGULARISER)]
+        return self.keeping(lambda arm: bool(self._positive(arm, REGULARISER)))
+
+    def keeping(self, condition: Callable[[Arm], bool]) -> Trend:
+        """Return the trend of the arms that meet a condition."""
+        kept = [index for index, arm in enumerate(self.arms) if condition(arm)]
         return replace(self, arms=[self.arms[i] for i in kept], positions=[self.positions[i] for i in kept])
 
     def regularisers(self, name: str = REGULARISER) -> list[list[float]]:
@@ -86,9 +90,7 @@ class Trend:
     def _positive(self, arm: Arm, name: str) -> dict[int, float]:
         """Return a regulariser by seed. One of a failed model counts only if that seed has failed everywhere."""
         failed = {*arm.failed.get(DSGD, ())}
-        failed -= set.intersection(
-            *({*other.failed.get(DSGD, ())} for other in self.arms if other.seeds or other is arm)
-        )
+        failed &= {seed for other in self.arms for seed in other.by_seed if seed not in other.failed.get(DSGD, ())}
         values = {seed: own.get(name) or 0.0 for seed, own in arm.by_seed.items() if seed not in failed}
         return {seed: value for seed, value in values.items() if value > 0}
 

@@ -13,7 +13,7 @@ import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.supervisor import supervise
 from dsgd.recording.display.meter import Meter
-from dsgd.study.equivalence.notes import notes_of
+from dsgd.study.equivalence.notes import details_of
 from dsgd.study.equivalence.plan import Plan
 from dsgd.training import EarlyStopping, Run
 from dsgd.training.provenance.fingerprint import key
@@ -170,7 +170,7 @@ def test_the_progress_ends_at_the_stop():
 def test_an_equivalence_drops_the_rule_and_says_so():
     plan = Plan(run_of(early_stopping=THIRD))
     assert not any(run.early_stopping for runs in plan.runs.values() for run in runs)
-    assert "Early stopping is off" in next(notes_of(plan, [], []))
+    assert "Early stopping is off" in next(details_of(plan, [], []))
 
 
 def test_a_callback_without_hooks_gets_a_warning():

@@ -91,6 +91,7 @@ def listed(texts: Sequence[str], last: str = " and ") -> str:
 def lines_of(sentence: str) -> list[str]:
     """Break a sentence into lines, but not between a number and its unit or interval."""
     glued = INTERVAL.sub(lambda match: match[0].replace(" ", NO_BREAK), sentence).replace(" %", f"{NO_BREAK}%")
+    glued = re.sub(r"(?<=\d) points", f"{NO_BREAK}points", glued)
     lines = wrap(glued, WIDTH, break_on_hyphens=False, subsequent_indent="  ")
     return [line.replace(NO_BREAK, " ") for line in lines]
 

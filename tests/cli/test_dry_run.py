@@ -4,6 +4,7 @@ import re
 import signal
 import sys
 import time
+from dataclasses import replace
 
 import pytest
 
@@ -11,8 +12,11 @@ import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.cli.train import cost_estimate
 from dsgd.config import load
-from dsgd.metrics import Accuracy, Consensus, Curvature
+from dsgd.metrics import Accuracy, Consensus, Curvature, Explained, StabilityEdge
 from dsgd.recording.signals import within
+from dsgd.study.equivalence.cost import cost_of
+from dsgd.study.equivalence.plan import Plan
+from dsgd.study.sweeps import timing
 from tests.helpers.commands import SMALL
 from tests.helpers.waiting import DEADLINE, MOMENT, Clock
 from topologies import OnePeerExponential, Periodic, PostLocal, Static, Topology
@@ -22,8 +26,8 @@ FIRST, METRICS = DEADLINE, 3 * DEADLINE  # seconds
 
 @pytest.fixture(autouse=True)
 def _no_alarm_rings_by_itself(monkeypatch):
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", FIRST)
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", METRICS)
+    monkeypatch.setattr(timing, "SECONDS_FOR_FIRST", FIRST)
+    monkeypatch.setattr(timing, "SECONDS_FOR_METRICS", METRICS)
 
 
 def outlast(limit):
@@ -48,8 +52,8 @@ def test_the_cost_is_told_beside_the_configuration(dsgd_command, tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "sent", "saved"),
-    # In models. A ring sends 2; each of 3 twins takes an all-reduce, and 2 of them two all-to-alls, all of 1.5.
-    [(["run"], 2, 4), (["run", "seed=0,1"], 2, 4), (["equivalence", "--no-baseline", "--seeds", "1"], 9.5, 16)],
+    # In models. A ring sends 2; each of 2 twins takes an all-reduce, and one of them two all-to-alls, all of 1.5.
+    [(["run"], 2, 4), (["run", "seed=0,1"], 2, 4), (["equivalence", "--no-baseline", "--seeds", "1"], 6.5, 12)],
     ids=["run", "sweep", "equivalence"],
 )
 def test_the_cost_on_a_cluster_is_told_without_ray_or_a_gpu(dsgd_command, monkeypatch, command, sent, saved):
@@ -63,7 +67,7 @@ def test_the_cost_on_a_cluster_is_told_without_ray_or_a_gpu(dsgd_command, monkey
     for line, models in ("messages +a worker sends up to", sent), ("checkpoint", saved):
         number, unit = re.search(rf"^{line} +([\d.]+) (.)B", err, re.M).groups()
         assert float(number) * {"K": 1e3, "M": 1e6}[unit] == pytest.approx(models * 4 * 75_010, rel=0.01)
-    assert ("each of 4 workers sends up to 2.85 MB per step" in out) == (command[0] == "equivalence")
+    assert ("each of 4 workers sends up to 1.95 MB per step" in out) == (command[0] == "equivalence")
 
 
 @pytest.mark.slow
@@ -77,17 +81,37 @@ def test_bytes_a_step_are_those_that_a_run_sends(small):
         {"topology": Periodic(ring, 400), "steps": 401},
     ):
         run = small(**fields)
-        found = cost_estimate.timed(run, LocalBackend("cpu"))
+        found = cost_estimate.estimate(replace(load(None, SMALL), run=run))
         sent = dsgd.train(run).history[-1]["bytes_sent"]
-        assert found.sent["bytes_a_step"] * run.steps == pytest.approx(sent)
+        assert found["bytes_a_step"] * run.steps == pytest.approx(sent)
 
 
 @pytest.mark.slow
 def test_the_time_is_that_of_the_steps_and_the_measurements(small):
     run = small(steps=100, measure_every=30, metrics=(Consensus(), Accuracy(every=0), Curvature(every=0)))
-    timing = cost_estimate.Timing(step=0.5, metrics={"consensus": 2.0, "accuracy": 3.0})
-    assert cost_estimate._total(run, timing) == (100 * 0.5 + 5 * 2.0 + 3.0, ["curvature"])
+    timed = timing.Timing(step=0.5, metrics={"consensus": 2.0, "accuracy": 3.0})
+    assert (timed.seconds(run), timed.left_out(run)) == (100 * 0.5 + 5 * 2.0 + 3.0, ["curvature"])
+    assert replace(timed, last={"consensus": 7.0, "accuracy": 9.0}).seconds(run) == 100 * 0.5 + 4 * 2.0 + 7.0 + 9.0
+    assert replace(timed, last={"consensus": 1.0}).seconds(run) == 100 * 0.5 + 5 * 1.0 + 3.0  # after a warm-up
     assert len(dsgd.train(small(steps=100, measure_every=30)).history) == 5
+
+
+@pytest.mark.slow
+def test_an_equivalence_times_all_metrics_and_runs_but_only_in_a_dry_run(small, monkeypatch):
+    monkeypatch.setattr(timing, "time", clock := Clock())
+    monkeypatch.setattr(timing, "within", lambda seconds: pytest.fail("a metric could be left out"))
+    monkeypatch.setattr(Explained, "__call__", lambda *_: clock.sleep(100))
+    monkeypatch.setattr(StabilityEdge, "__call__", lambda _, snapshot: clock.sleep(10 if snapshot.last else 1))
+    plan = Plan(small(steps=8), seeds=3, points=2, examples=8, lr_factors=(2,))
+    (runs,), (rivals,) = plan.runs.values(), plan.rivals.values()
+    missing = [*runs[1:], *rivals[2]]
+
+    counted = cost_of([plan], missing, LocalBackend("cpu"), timed=False)
+    assert (clock.now, counted.seconds) == (0, None)
+    assert str(counted).endswith("2 twins, measured 2 times, and 3 centralized runs")
+    assert "measured" not in str(replace(counted, measurements=0))
+    timed = cost_of([plan], missing, LocalBackend("cpu"), timed=True)
+    assert timed.seconds == 2 * (2 * 100 + 2 * 1 + 10) + 3 * 10
 
 
 @pytest.mark.slow
@@ -137,18 +161,18 @@ def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
 
     monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
     monkeypatch.setattr(Consensus, "__call__", lambda *_: pytest.fail("measured in whatever mode torch was left"))
-    found = cost_estimate.timed(small(steps=5, metrics=(Consensus(),)), LocalBackend("cpu"))
+    found = timing.time_run(small(steps=5, metrics=(Consensus(),)), LocalBackend("cpu"), limited=True)
     assert (found.step is not None, found.metrics) == (True, {})
 
 
 @pytest.mark.events
 def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
-    monkeypatch.setattr(cost_estimate, "time", clock := Clock())
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 5)
+    monkeypatch.setattr(timing, "time", clock := Clock())
+    monkeypatch.setattr(timing, "SECONDS_FOR_STEPS", 5)
     monkeypatch.setattr(
         "dsgd.training.engine.simulation.Simulation.advance", lambda _, world, spend: clock.sleep(3) or world
     )
-    found = cost_estimate.timed(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"))
+    found = timing.time_run(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"), limited=True)
     assert (found.step, clock.now) == (3, 3 + 2 * 3)  # the warm-up, and two steps
     assert list(found.metrics) == ["consensus"]
 

@@ -5,8 +5,7 @@ import pytest
 
 @pytest.fixture(params=["short", pytest.param("as written", marks=pytest.mark.thorough)])
 def size(request, monkeypatch):
-    """How an example is run. A short equivalence also takes few Lanczos steps and timings, which have no option."""
+    """How an example is run. A short equivalence also takes few Lanczos steps, which have no option."""
     if request.param == "short":
         monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 3)
-        monkeypatch.setattr("dsgd.study.equivalence.cost.MOST_CALLS", 2)
     return request.param

@@ -14,8 +14,8 @@ from collections import Counter
 import pytest
 import yaml
 
-from dsgd.cli.train import cost_estimate
 from dsgd.config.sweeps import read_sweep
+from dsgd.study.sweeps import timing
 from tests.fuzz.configurations import drawn
 from tests.fuzz.guarded import answered, contents
 from tests.helpers.waiting import DEADLINE
@@ -34,9 +34,9 @@ def room(tmp_path, monkeypatch):
     os.mkfifo(tmp_path / "fifo.json")
     (tmp_path / "loop.npy").symlink_to("loop.npy")
     (tmp_path / "zero.graphml").symlink_to("/dev/zero")
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_FIRST", 0.5)
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_STEPS", 0.01)
-    monkeypatch.setattr(cost_estimate, "SECONDS_FOR_METRICS", 0.1)
+    monkeypatch.setattr(timing, "SECONDS_FOR_FIRST", 0.5)
+    monkeypatch.setattr(timing, "SECONDS_FOR_STEPS", 0.01)
+    monkeypatch.setattr(timing, "SECONDS_FOR_METRICS", 0.1)
     yield tmp_path
     faulthandler.cancel_dump_traceback_later()
 

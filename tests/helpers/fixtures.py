@@ -16,13 +16,13 @@ import torch
 import typer.main
 
 from dsgd import cli
-from dsgd.cli.train import cost_estimate
 from dsgd.data import Digits
 from dsgd.data.builtin import fashion_mnist
 from dsgd.data.builtin.archives import ARCHIVES
 from dsgd.data.builtin.fashion_mnist import INSTALLED
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
+from dsgd.study.sweeps import timing
 from dsgd.training.provenance import own_modules, plugins
 from dsgd.training.run import PARTS, Run
 from dsgd.training.settings.registry import KINDS
@@ -114,7 +114,7 @@ def _patient_dry_runs(request):
     if request.path.parent.name == "fuzz":
         yield
         return
-    with patch.multiple(cost_estimate, SECONDS_FOR_FIRST=DEADLINE, SECONDS_FOR_METRICS=DEADLINE, MOST_STEPS=8):
+    with patch.multiple(timing, SECONDS_FOR_FIRST=DEADLINE, SECONDS_FOR_METRICS=DEADLINE, MOST_STEPS=8):
         yield
 
 

@@ -22,7 +22,6 @@ from dsgd.study.equivalence.measure import EquivalenceJob
 from dsgd.study.sweeps import worker_count
 from dsgd.study.sweeps.jobs import execute
 from dsgd.study.sweeps.sweep import SweepJob
-from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution
 from dsgd.study.sweeps.worker_count import WORKERS_ADVICE, automatic_workers, is_long_wait, paying_workers
 from dsgd.training.provenance import plugins
@@ -62,15 +61,15 @@ def test_length_and_memory_decide(settings, memory, workers, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seconds", "workers"), [(1.0, 1), (100.0, 2)])
-def test_an_equivalence_goes_by_the_time_that_it_has_measured(seconds, workers, tmp_path, monkeypatch):
+@pytest.mark.parametrize(("steps", "seeds", "workers"), [(2, 2, 1), (160, 5, 2)], ids=["short", "README"])
+def test_an_equivalence_of_half_a_minute_gets_processes(steps, seeds, workers, tmp_path, monkeypatch):
     def stop(*arguments):
         raise LookupError(automatic_workers(*arguments))
 
     monkeypatch.setenv("DSGD_MEMORY", "off")
-    monkeypatch.setattr("dsgd.study.equivalence.cost._timing", lambda *_: Timing(seconds, 0.0))
     monkeypatch.setattr("dsgd.study.sweeps.trainer.automatic_workers", stop)
-    job = EquivalenceJob.of(dsgd.Run(n=4, steps=2), seeds=2, batches=(), rate="fixed")
+    run = dsgd.Run(model={"widths": [32]}, n=16, batch_size=8, steps=steps)
+    job = EquivalenceJob.of(run, seeds=seeds, batches=(128, 1024), rate="scaled", baseline=None)
     execution = Execution(backend=LocalBackend("cpu"), workers=2, adapts_workers=True, shows_progress=True)
     with pytest.raises(LookupError, match=f"^{workers}$"):
         execute(job, tmp_path, execution)

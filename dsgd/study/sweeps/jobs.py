@@ -30,7 +30,6 @@ from dsgd.study.run_store import RESULTS, job_kind, read_requests, read_store, r
 from dsgd.study.sweeps import StudyError
 from dsgd.study.sweeps.placement import Placed
 from dsgd.study.sweeps.recorded_rounds import RecordedRounds
-from dsgd.study.sweeps.time_left import Timing
 from dsgd.study.sweeps.trainer import Execution, KeptRuns
 from dsgd.training.provenance.call_start import one_call
 from dsgd.training.provenance.stored_configs import changed_defaults
@@ -63,13 +62,12 @@ class Trainer:
     kept: KeptRuns
     recorded: RecordedRounds | None = None
 
-    def train(self, placed: Placed, accepts_divergence: bool = True, timings: Mapping[str, Timing] = {}) -> int:
-        """Train the runs that the folder lacks, and return their number. The options are those of `KeptRuns`."""
+    def train(self, placed: Placed, accepts_divergence: bool = True) -> int:
+        """Train the runs that the folder lacks, and return their number."""
         if self.recorded:
             placed = self.recorded.check(placed)
         with study_progress() if self.kept.shows_progress else nullcontext(self.kept.progress) as progress:
-            kept = replace(self.kept, accepts_divergence=accepts_divergence, timings=timings)
-            return replace(kept, progress=progress).train_missing(placed)
+            return replace(self.kept, accepts_divergence=accepts_divergence, progress=progress).train_missing(placed)
 
     def with_defaults(self, runs: Mapping[Any, Run]) -> dict[Any, Run]:
         """Return the runs of a round, by their keys or labels, with the defaults that the job began with."""

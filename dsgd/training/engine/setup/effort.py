@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 DENSE = 0.0005, 4e10
 CONVOLUTIONAL = 0.002, 1e10
 DIFFERENTIATING = (Curvature, Equivalence, Explained, StabilityEdge)
-PASSES_PER_DERIVATIVE = 50  # of an evaluation by one of these metrics
+PASSES_PER_DERIVATIVE = 50  # of an evaluation by one of these metrics, for D-SGD and for each twin
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class Pace:
         """Guess the seconds of so many runs like this one, which share their passes."""
         models = 1 + len(run.twins)
         derivatives = sum(evaluations_of(metric, run) for metric in run.metrics if isinstance(metric, DIFFERENTIATING))
-        passes = run.steps * models + derivatives * PASSES_PER_DERIVATIVE
+        passes = models * (run.steps + derivatives * PASSES_PER_DERIVATIVE)
         examples = passes * examples_a_step(run) / models + FORWARD * evaluated_examples(run, self.multiplications)
         return passes * self.per_pass + stacked * examples * self.per_example
 

@@ -7,13 +7,13 @@ folder, and no longer count once the run is extended or trained again. Readers n
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd.storage.files import canonical, json_in, write_atomically
-from dsgd.storage.run_folder import Row, to_json
+from dsgd.storage.files import canonical, json_in, read_if_intact, write_atomically
+from dsgd.storage.run_folder import Row, read_summary, to_json
 from dsgd.storage.run_state import FINISHED, state_of
 
 ADDED_METRICS = "added_metrics.json"
@@ -69,11 +69,9 @@ def with_final_columns(rows: list[Row], steps: int, columns: Row) -> list[Row]:
     return [*rows, {"step": steps} | columns]
 
 
-def mixed_columns(runs: Iterable[tuple[Path, Mapping[str, Any]]]) -> list[str]:
-    """Return the columns that different metrics have added to these runs, each given by its folder and summary."""
-    metrics: dict[str, set[str]] = {}
-    for path, summary in runs:
-        for added in read_added(path, summary):
-            for column in added.columns:
-                metrics.setdefault(column, set()).add(canonical(added.metric))
-    return [column for column, descriptions in metrics.items() if len(descriptions) > 1]
+def metrics_by_column(path: Path) -> dict[str, str]:
+    """Return the name and parameters, as one text, of the metric behind each added column of a run."""
+    if not (path / ADDED_METRICS).exists():
+        return {}
+    stored = read_added(path, read_if_intact(read_summary, path) or {})
+    return {column: canonical(added.metric) for added in stored for column in added.columns}

@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 from dsgd.errors import ConfigError, OtherFormat
 from dsgd.reports.code_labels import code_labels
-from dsgd.storage.added_metrics import mixed_columns, with_added
+from dsgd.storage.added_metrics import with_added
 from dsgd.storage.files import canonical, json_in, writable
 from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import LENGTHS as LENGTHS
@@ -492,11 +492,6 @@ def _ambiguities(folder: Path, runs: Sequence[StoredRun], apart: Collection[str]
         yield (
             f"{folder} has several runs with one label, and no record of which replaces which. Of those with the same "
             "settings the newest counts; repeat the sweep to settle it"
-        )
-    if mixed := mixed_columns((run.path, run.contents.summary) for run in runs if not run.replaced):
-        yield (
-            f"{folder}: with_metrics has measured {mixed[0]} with other parameters or code for some runs than for "
-            "others; repeat it on all runs before you compare them"
         )
     differing = _unswept_differences(runs, apart)
     if stale := _stale_runs(runs):

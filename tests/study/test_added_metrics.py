@@ -149,9 +149,6 @@ def test_every_form_of_a_built_in_metric_is_measured_once(out, measurements):
 def test_other_parameters_replace_all_columns_of_a_metric(out):
     first = dsgd.load_runs(out).with_metrics(CURVATURE | {"probes": 2}, norm)
     first.select(seed=0).with_metrics(CURVATURE | {"examples": 8})
-    with pytest.warns(UserWarning, match="measured lambda_max with other parameters or code for some runs"):
-        dsgd.load_runs(out)
-
     second = first.with_metrics(CURVATURE | {"examples": 8})
     assert not {*finals(first)} & {*finals(second)}
     assert finals(second, "norm") == finals(first, "norm")
@@ -159,6 +156,43 @@ def test_other_parameters_replace_all_columns_of_a_metric(out):
     assert finals(stored) == finals(second)
     assert finals(stored, "hessian_trace") == [None, None]
     assert finals(second, "hessian_trace")[1] is None
+
+
+@pytest.mark.slow
+def test_a_column_from_different_parameters_is_refused_until_all_runs_are_measured_again(out, dsgd_command):
+    remedy = "call with_metrics on all these runs"
+    refusal = f"lambda_max: got .* {remedy}"
+    earlier = dsgd.load_runs(out).with_metrics(CURVATURE, norm)
+    earlier.select(seed=0).with_metrics(CURVATURE | {"examples": 8})
+    assert len(earlier.final("lambda_max").available) == 2  # these results still have the values that they read
+
+    loaded = dsgd.load_runs(out)
+    for mixed in (loaded, sweep(out)):
+        for read in (mixed.final, mixed.course, mixed.tabulate, mixed.plot):
+            with pytest.raises(InputError, match=refusal):
+                read("lambda_max")
+        assert len(mixed.final("norm").available) == 2
+        assert len(mixed.final("lambda_max", seed=0).available) == 1
+    for command in (["table"], ["plot", "--out", "curve.svg"]):
+        status, _, err = dsgd_command(*command, str(out), "--y", "lambda_max")
+        assert status != 0
+        assert remedy in " ".join(err.split())
+    assert dsgd_command("table", str(out))[0] == 0
+
+    assert loaded.with_metrics(CURVATURE).final("lambda_max").mean == earlier.final("lambda_max").mean
+    assert dsgd.load_runs(out).final("lambda_max").mean == earlier.final("lambda_max").mean
+    with pytest.raises(InputError, match=refusal):
+        loaded.final("lambda_max")
+
+
+@pytest.mark.slow
+def test_data_frames_leave_out_a_column_from_different_parameters(out):
+    pytest.importorskip("pandas")
+    dsgd.load_runs(out).with_metrics(CURVATURE, norm).select(seed=0).with_metrics(CURVATURE | {"examples": 8})
+    mixed = dsgd.load_runs(out)
+    for frame_of in (mixed.table, mixed.to_dataframe):
+        with pytest.warns(UserWarning, match="left out .*lambda_max.* call with_metrics on all these runs"):
+            assert {"norm", "lambda_max"} & {*frame_of()} == {"norm"}
 
 
 def test_a_custom_metric_is_measured_in_every_call(out, tmp_path):

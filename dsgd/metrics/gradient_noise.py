@@ -47,10 +47,6 @@ class GradientNoise:
             values |= _columns(name, loss)
         return values
 
-    def try_out(self, snapshot: Snapshot) -> Values:
-        """Measure the mean model. A trial has no twins, and the measurement of one survives its errors."""
-        return {} if self.twin else self(snapshot)
-
     def _of_twin(self, snapshot: Snapshot) -> Values:
         if self.twin not in snapshot.twins:
             raise bad_value("twin", self.twin, f"one of the run's twins, {[*snapshot.twins]}")

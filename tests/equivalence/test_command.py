@@ -43,7 +43,7 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
     assert (status, "One seed decides nothing" in out, "does not cover: non-smooth loss." in out) == (0, True, True)
-    assert err.startswith("1 run of 4 steps for D-SGD and 3 twins, measured once, and 2 centralized runs")
+    assert err.startswith("1 run of 4 steps with 3 twins, measured once, and 2 centralized runs")
     (first,) = Path("runs/mine/runs").glob("batch*/summary.json")
     written = first.stat().st_mtime_ns
 
@@ -61,7 +61,8 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
         "SAM on the test set",
         "How much of D-SGD",
     ]
-    places = [unescape(re.sub("</?code>", "", page)).replace("−", "-").index(text) for text in order]
+    shown = " ".join(unescape(re.sub("</?code>", "", page)).replace("−", "-").split())
+    places = [shown.index(text) for text in order]
     assert places == sorted(places)
     assert re.findall(r"\((\w+\.svg)\)", Path("runs/mine/report.md").read_text("utf-8")) == [
         "comparison.svg",

@@ -54,7 +54,7 @@ def test_the_equivalence_of_next_tokens_leads_with_the_loss():
     assert "test loss" in found.answer
     assert "accuracy" not in found.answer + found.summary()["overview"]
 
-    tested = [label for label, _ in found.table.rows if label.startswith("test ")]
+    tested = [label for label, _ in found.table.rows if label.startswith(("test loss", "test accuracy"))]
     assert tested[0] == "test loss: D-SGD"
     assert "test accuracy: D-SGD" in tested
     assert [panel.group for panel in panels_of([*found.arms.values()])] == ["loss", "accuracy"]

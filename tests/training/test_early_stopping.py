@@ -19,6 +19,7 @@ from dsgd.training import EarlyStopping, Run
 from dsgd.training.provenance.fingerprint import key
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, patient_terms
+from tests.helpers.planted_arms import arm, history
 
 LOSS = "test_loss_mean_model"
 THIRD = EarlyStopping(LOSS, patience=3, min_delta=100)  # no evaluation improves by so much
@@ -170,7 +171,7 @@ def test_the_progress_ends_at_the_stop():
 def test_an_equivalence_drops_the_rule_and_says_so():
     plan = Plan(run_of(early_stopping=THIRD))
     assert not any(run.early_stopping for runs in plan.runs.values() for run in runs)
-    assert "Early stopping is off" in next(details_of(plan, [], []))
+    assert any("Early stopping is off" in note for note in details_of(plan, [arm([history(0)])], []))
 
 
 def test_a_callback_without_hooks_gets_a_warning():

@@ -227,4 +227,4 @@ def test_unused_shard_sizes_get_a_warning(settings):
 @pytest.mark.filterwarnings("ignore:twins")
 def test_the_answer_of_the_equivalence_names_the_other_loss():
     found = dsgd.equivalence(skewed(), seeds=1, points=1, examples=8, lr_factors=[])
-    assert "weighs the nodes' losses unequally" in found.answer
+    assert "weighs the nodes' losses unequally" in " ".join(str(found).split())

@@ -18,6 +18,7 @@ from dsgd.errors import KnobError, UserError
 from dsgd.introspection.purity import is_pure
 from dsgd.introspection.user_frames import place_of
 from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
+from dsgd.metrics.gradient_noise import GradientNoise
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.module_function import ModuleFunction
 from dsgd.metrics.optimum import Optimum
@@ -153,6 +154,9 @@ def _invented(simulation: Simulation, world: World, metric: Metric, few: bool) -
         None if given is None else (torch.arange(len(split.y), device=row.device),) * n
         for given, split in ((start.shards, train), (start.test_shards, test))
     )
-    twins = {} if is_built_in(type(metric)) else snapshot.twins  # dsgd's metrics treat them as the mean model
+    twins = snapshot.twins
+    needs_twin = isinstance(metric, GradientNoise) and metric.twin
+    if is_built_in(type(metric)) and not needs_twin:  # dsgd's metrics treat twins as the mean model
+        twins = {}
     snapshot = replace(snapshot, validation=None if start.validation is None else test, validation_shards=None)
     return replace(snapshot, train=train, test=test, shards=shards, test_shards=test_shards, twins=twins)

@@ -264,7 +264,9 @@ class Explained:
             corrections[group].add_(correction, alpha=weight)
             rise += own_rise / draws
             if divisor == 1:
-                drifts[group].add_(around.over_shards(partial(on_shard, draw), sampled=True), alpha=weight)
+                # If the common sample has every shard's own, g is the mean of their gradients at w.
+                drift = around.over_shards(partial(on_shard, draw), sampled=n > draws)
+                drifts[group].add_(drift, alpha=weight)
         if divisor == 1:
             return Terms(drifts, corrections, rise, rounding, commons)
         return Terms(commons, corrections, rise, rounding)
@@ -292,7 +294,8 @@ def gradients_needed(
     once, of_draw = 1 + GRADIENTS_OF_ROUNDING, 2 * pairs_of_a_draw(n)
     if metric.own_shards and shard_sizes is not None:
         if metric._too_many(shard_sizes):
-            return once + 2 * n + scales * (metric._samples_of_shards * (1 + n + of_draw) - 1)
+            of_shards = n if n <= metric._samples_of_shards else 2 * n
+            return once + of_shards + scales * (metric._samples_of_shards * (1 + n + of_draw) - 1)
         once += 1
     if (smooth if metric.smooth is None else metric.smooth) and n - 1 <= MOST_EXACT:
         return once + cubature_points(n, control=True) + scales * (n + cubature_points(n))

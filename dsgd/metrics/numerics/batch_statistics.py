@@ -30,7 +30,7 @@ def with_accurate_statistics(network: Network, like: Tensor) -> Network:
             vars(layer)["forward"] = partial(run_blocks, layer, blocks, _pooled_norm)
     for layer in norm_layers(module).values():
         vars(layer).setdefault("forward", partial(_forward, layer))
-    return network.with_module(module).unfused("these layers take one replica")
+    return network.with_module(module)
 
 
 def _forward(layer: nn.Module, *args: Any, **kwargs: Any) -> Any:
@@ -39,8 +39,7 @@ def _forward(layer: nn.Module, *args: Any, **kwargs: Any) -> Any:
 
 
 def _pooled_norm(norm: nn.BatchNorm2d, pool: nn.MaxPool2d, x: Tensor) -> Any:
-    # A comparison of tensors would be traced as a non-smooth operation of the module.
-    with _mode()(pool if min(norm.weight.tolist()) > 0 else None) as mode:
+    with _mode()(pool) as mode:
         found = type(norm).forward(norm, x)
     return found if mode.pooled else pool(found)
 
@@ -50,6 +49,8 @@ def _mode() -> Any:
     """Return the class of the mode that replaces `batch_norm`. Naming a metric must not import torch."""
     import torch
     from torch.nn.functional import batch_norm
+
+    from dsgd.ensemble.kernels.fusion.layers import by_channels
 
     class Normalise(torch.autograd.Function):
         @staticmethod
@@ -87,6 +88,26 @@ def _mode() -> Any:
             by_x.view(*x.shape[:2], -1).mT.scatter_add_(1, pixels.flatten(2).mT, by_maxima.flatten(2).mT)
             return by_x, by_weight, by_bias, None, None, None, None
 
+    def normalise(x: Tensor, *vectors: Any, momentum: float, eps: float, pool: nn.MaxPool2d | None) -> Any:
+        running_mean, running_var, weight, bias = vectors
+        if not x.is_contiguous(memory_format=torch.channels_last):
+            outputs = batch_norm(x, running_mean, running_var, weight, bias, True, momentum, eps)
+            return pool(outputs) if pool else outputs
+        of_pixels = torch.batch_norm_update_stats(x.detach().permute(0, 2, 3, 1).flatten(1), None, None, 0.0)
+        means, variances = (one.view(-1, x.shape[1]).double() for one in of_pixels)  # (pixels, channels)
+        mean, var = means.mean(dim=0).float(), (variances.mean(dim=0) + means.var(dim=0, correction=0)).float()
+        if running_mean is not None:  # the module may read them later in the pass
+            running_mean.data.lerp_(mean, momentum)
+            running_var.data.lerp_(var / (1 - x.shape[1] / x.numel()), momentum)
+        # A comparison of tensors would be traced as a non-smooth operation of the module.
+        if pool and min(weight.tolist()) > 0:
+            return normalise_maxima(x, weight, bias, mean, var, eps, pool)
+        outputs = normalise_all(x, weight, bias, mean, var, eps)
+        return pool(outputs) if pool else outputs
+
+    normalise_all: Any = Normalise.apply
+    normalise_maxima: Any = NormaliseMaxima.apply
+
     class Accurate(torch.overrides.TorchFunctionMode):
         def __init__(self, pool: nn.MaxPool2d | None = None) -> None:
             super().__init__()
@@ -95,18 +116,11 @@ def _mode() -> Any:
         def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
             if func is not batch_norm or not kwargs["training"]:
                 return func(*args, **(kwargs or {}))
-            x, running_mean, running_var = args
-            if x.dtype != torch.float32 or len(x) < 2 or not x.is_contiguous(memory_format=torch.channels_last):
+            x = args[0]
+            if x.dtype != torch.float32 or x.dim() != 4 or len(x) < 2:
                 return func(*args, **kwargs)
-            of_pixels = torch.batch_norm_update_stats(x.detach().permute(0, 2, 3, 1).flatten(1), None, None, 0.0)
-            means, variances = (one.view(-1, x.shape[1]).double() for one in of_pixels)  # (pixels, channels)
-            mean, var = means.mean(dim=0).float(), (variances.mean(dim=0) + means.var(dim=0, correction=0)).float()
-            if running_mean is not None:  # the module may read them later in the pass
-                running_mean.data.lerp_(mean, kwargs["momentum"])
-                running_var.data.lerp_(var / (1 - x.shape[1] / x.numel()), kwargs["momentum"])
-            arguments = x, kwargs["weight"], kwargs["bias"], mean, var, kwargs["eps"]
             self.pooled = self.pool is not None
-            apply: Any = NormaliseMaxima.apply if self.pooled else Normalise.apply
-            return apply(*arguments, *[self.pool] * self.pooled)
+            function = partial(normalise, momentum=kwargs["momentum"], eps=kwargs["eps"], pool=self.pool)
+            return by_channels(*args, kwargs["weight"], kwargs["bias"], function=function)
 
     return Accurate

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from dsgd.ensemble.kernels.arithmetic import tensor_float
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 EXAMPLES_AT_ONCE = 2**15  # examples and parameters in one block of points; a ResNet takes one point at a time
 NUMBERS_AT_ONCE = 2**22
+FEW_POINTS = 4  # more fill a pass on one set, and gain by sharing its inputs
+INPUTS_AT_ONCE = 2**21  # numbers, where each row has a copy of its set
 TRACED = 16  # examples in the pass that looks for kinks
 
 Tick = Callable[[float], None]  # is told of work that is done, in gradients
@@ -80,19 +83,35 @@ class TrainingLoss:
         """Return the losses (k,) and gradients (k, d) of `factor` times the loss at points (k, d), in float64."""
         import torch
 
-        p = Params(points.to(self.dtype), self.network.layout)
-        losses, gradients = (points.new_zeros(shape, dtype=torch.float64) for shape in (len(points), points.shape))
+        p, k = Params(points.to(self.dtype), self.network.layout), len(points)
+        losses, gradients = (points.new_zeros(shape, dtype=torch.float64) for shape in (k, points.shape))
         with tensor_float(allowed=False, cuda=points.device.type == "cuda"):
-            for part, weight in self._passes():
+            for passes in batched(self._passes(), self._sets_at_once(k), strict=False):
+                (part, weight), rows = passes[0], p
+                if len(passes) > 1:  # a row for each set and point
+                    x = torch.cat([one.x.expand(k, *one.x.shape) for one, _ in passes])
+                    y = torch.cat([one.y.expand(k, *one.y.shape) for one, _ in passes])
+                    part, rows = replace(part, x=x, y=y, shared=False), p.like(p.matrix.repeat(len(passes), 1))
                 scale = part.scale
                 if factor != 1:
                     scale = factor * (losses.new_ones(part.size) if scale is None else scale)
-                loss, gradient = replace(part, x=part.x.to(self.dtype), scale=scale).loss_and_grad(p)
-                losses.add_(loss, alpha=weight)
-                gradients.add_(gradient.matrix, alpha=weight)
+                loss, gradient = replace(part, x=part.x.to(self.dtype), scale=scale).loss_and_grad(rows)
+                for start in range(0, len(loss), k):
+                    losses.add_(loss[start : start + k], alpha=weight)
+                    gradients.add_(gradient.matrix[start : start + k], alpha=weight)
                 del gradient  # it makes room for that of the next pass
-                self.tick(len(points) * weight)
+                self.tick(len(loss) * weight)
         return losses, gradients
+
+    def _sets_at_once(self, points: int) -> int:
+        """Return the number of sets that share a fused pass at so many points. Small passes cost mostly dispatching."""
+        network, first = self.network, self.sets[0]
+        has_own_factors = network.random or network.by_token  # masks and weights of tokens belong to one set
+        is_one_pass_each = {len(one.y) for one in self.sets} == {min(len(first.y), examples_at_once(network, first))}
+        if points > FEW_POINTS or network.way != "vmapped" or has_own_factors or not is_one_pass_each:
+            return 1
+        rows = min(self.block, INPUTS_AT_ONCE // (len(first.y) * network.input_size(first.x)))
+        return max(1, rows // points)
 
     def kinks(self) -> list[str]:
         """Return the operations with kinks that module and loss run at the first replica."""

@@ -17,6 +17,7 @@ from typing import Any
 import torch
 from torch import Tensor
 from torch.nn import functional
+from torch.overrides import handle_torch_function, has_torch_function
 
 from dsgd.ensemble.kernels.channels_last import ARGUMENTS, AVERAGES, is_ordinary, pads_average
 from dsgd.ensemble.kernels.row_gradients import Lookup, Places, Product, is_taken_by_row, lookup, product
@@ -109,6 +110,19 @@ def batch_norm(
     pixels = images.movedim(1, -1).contiguous()
     outputs = functional.batch_norm(pixels.flatten(0, -2), *arguments, **options)
     return from_channels(k, outputs.view_as(pixels).movedim(-1, 1))
+
+
+def by_channels(input: Tensor, *vectors: Tensor | None, function: Rule) -> Tensor:
+    """Call a batch norm in training mode on images, running mean and variance, weight and bias. A block fuses it."""
+    if has_torch_function((input,)):
+        return handle_torch_function(by_channels, (input,), input, *vectors, function=function)
+    return function(input, *vectors)
+
+
+def _by_joint_channels(k: int, input: Tensor, *vectors: Tensor | None, function: Rule) -> Tensor:
+    statistics = [_statistics(k, one, updated=True) for one in vectors[:2]]
+    images = _in_order(_to_channels(k, input), channels_last=True)
+    return from_channels(k, function(images, *statistics, *(_joined(k, one) for one in vectors[2:])))
 
 
 def instance_norm(
@@ -256,6 +270,7 @@ LAYERS: dict[Rule, Rule] = {
     **{function: partial(pooling, function, axes) for function, axes in POOLINGS.items()},
     torch.max_pool2d: partial(pooling, torch.max_pool2d, 2),
     functional.batch_norm: batch_norm,
+    by_channels: _by_joint_channels,
     functional.instance_norm: instance_norm,
     functional.group_norm: group_norm,
 }

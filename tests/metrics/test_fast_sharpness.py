@@ -16,6 +16,8 @@ from dsgd.ensemble.objective import Network
 from dsgd.ensemble.resources import without_collector
 from dsgd.metrics import Explained, Hessian, StabilityEdge, largest_ritz_value, top_eigenvalues
 from dsgd.metrics.accuracy import evaluate
+from dsgd.metrics.numerics.probe_loss import probe_losses
+from dsgd.metrics.numerics.training_hessian import training_hessian
 
 FAST = StabilityEdge(16, 48, replicas=False, tolerance=0.002)
 
@@ -118,6 +120,29 @@ def test_pooling_first_keeps_the_loss_and_the_gradient_of_torch(small, snapshot_
     torch.testing.assert_close(evaluate(judged.network, judged.mean, head)[0][0], evaluated, check_dtype=False)
     assert sides[-2:] == [2, 2]
     assert sorted(kinks) == ["max_pool2d", "relu"]
+
+
+def centred(x):
+    return x - x.mean(dim=0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("activation", "parts"),
+    [(nn.Tanh, 1), (partial(Calls, centred), 2), (partial(nn.BatchNorm2d, 2, affine=False), 1)],
+)
+def test_mini_batches_share_a_pass_unless_more_than_batch_norm_couples_examples(small, snapshot_of, activation, parts):
+    def model():
+        return cnn(activation).extend([nn.BatchNorm1d(10), nn.Tanh()])
+
+    snapshot = snapshot_of(small(model=model, batch_size=8, steps=2))
+    judged, head = snapshot.judged(), snapshot.train.head(64)
+    hessian = training_hessian(snapshot, probe_losses(snapshot, 64)[""])
+    module = judged.network.module_at(judged.mean.matrix[0], head.x).train()
+    loss, point = loss_of(module, [*zip(head.x.split(8), head.y.split(8), strict=True)])
+    v = torch.randn_like(point)
+    assert len(hessian.losses) == parts
+    torch.testing.assert_close(hessian.products(v[None])[0], torch.autograd.functional.vhp(loss, point, v)[1])
 
 
 def test_a_saturated_softmax_is_measured_in_float64(small, snapshot_of):

@@ -177,7 +177,7 @@ class Hessian:
         graphs, total = self._progress.graphs, self.point.new_zeros(self.d)
         with failing_together(self.peers, self.point), self._full_precision():
             for part, loss in enumerate(self.losses):
-                total += graphs[part][1].detach() if part in graphs else _gradient_at(loss, self.point)
+                total += graphs[part][1].detach() if part in graphs else gradient_at(loss, self.point)
         return self.peers.total(total)
 
     def gradients(self, rows: Tensor) -> Tensor:
@@ -186,7 +186,7 @@ class Hessian:
         with failing_together(self.peers, self.point), self._full_precision():
             for total, row in zip(out, rows, strict=True):
                 for loss in self.losses:
-                    total += _gradient_at(loss, row)
+                    total += gradient_at(loss, row)
         return self.peers.total(out)
 
     def _by_autograd(self, directions: Tensor) -> Tensor:
@@ -197,8 +197,8 @@ class Hessian:
         rewriting = self.rewriting if progress.rewrites is not False else None
         try:
             if rewriting and progress.rewrites is None and self.losses:
-                wanted = _gradient_at(sample := self.sample or self.losses[0], self.point)
-                gap = _gradient_at(sample, self.point, rewriting).sub_(wanted).norm()
+                wanted = gradient_at(sample := self.sample or self.losses[0], self.point)
+                gap = gradient_at(sample, self.point, rewriting).sub_(wanted).norm()
                 progress.rewrites = bool(gap <= SAME_GRADIENT[wanted.itemsize] * wanted.norm())
                 rewriting = rewriting if progress.rewrites else None
             for part in range(len(self.losses)):
@@ -244,7 +244,7 @@ def _gradient_along(outputs: Tensor, vector: Tensor, at: Tensor, **graph: Any) -
     return torch.autograd.grad((outputs * vector).sum(), at, materialize_grads=True, **graph)[0]
 
 
-def _gradient_at(loss: Loss, row: Tensor, context: Context = nullcontext) -> Tensor:
+def gradient_at(loss: Loss, row: Tensor, context: Context = nullcontext) -> Tensor:
     import torch
 
     at = row.detach().clone().requires_grad_()

@@ -17,7 +17,7 @@ def test_the_help_names_every_job():
     for group in ("core", "digits"):
         assert f"{group + ':':10}{', '.join(groups[group])}\n" in command.__doc__
     assert [*table.chosen_jobs(groups, ["grid", "digits"])] == ["grid", "graphs", "tune", "verdict", "equivalence"]
-    assert len(table.chosen_jobs(groups, [])) == 19
+    assert len(table.chosen_jobs(groups, [])) == 20
 
 
 def test_a_row_has_the_median_of_the_pairs_and_reports_other_numbers(capsys):

@@ -3,7 +3,7 @@
 python -m benchmarks.defaults > benchmarks/results/defaults.md   # all jobs
 python -m benchmarks.defaults lenet table --pairs 1              # some jobs or groups
 
-core:     lenet, words, mlp, vit, lstm, curves, grid, noisy, noisy-custom, table
+core:     lenet, words, mlp, vit, lstm, equivalence-lenet, curves, grid, noisy, noisy-custom, table
 digits:   graphs, tune, verdict, equivalence
 gallery:  the scripts in docs/examples/convex, by their names without .py
 

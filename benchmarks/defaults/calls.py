@@ -97,6 +97,13 @@ def equivalence() -> Contest:
     return Contest(job, partial(torch_scripts.equivalence, training, seeds=5), _warm_up_digits)
 
 
+def equivalence_lenet() -> Contest:
+    training = Training("fashion_mnist", models.lenet, n=16, batch_size=8, steps=100)
+    job = partial(_seconds_in_folder, dsgd.equivalence, **vars(training), lr=0.1, seeds=1)
+    warm_up = partial(dsgd.train, **vars(training) | {"steps": 1}, metrics=[])
+    return Contest(job, partial(torch_scripts.equivalence, training, seeds=1), warm_up)
+
+
 def _one_run(training: Training, **more: Any) -> Contest:
     train = partial(dsgd.train, **vars(training), **more)
     script = partial(torch_scripts.one_run, training)

@@ -57,6 +57,7 @@ def groups_of_jobs(cleanup: ExitStack) -> dict[str, dict[str, Job]]:
         "mlp": Job("MLP, n = 32, 200 steps", "PyTorch", "0.6", calls.mlp),
         "vit": Job("small ViT, n = 8, 100 steps", "PyTorch", "0.7", calls.vit),
         "lstm": Job("LSTM, n = 16, 100 steps", "PyTorch", "1.2", calls.lstm),
+        "equivalence-lenet": Job("equivalence of LeNet-5, 100 steps", "PyTorch", "1.0", calls.equivalence_lenet),
         "curves": Job("30 convex runs, evaluated at each of 700 steps", "NumPy", "4", calls.curves),
         "grid": Job("180 convex runs of 120 steps", "NumPy", "5", calls.grid),
         "noisy": Job("one noisy convex run of D-SGD", "NumPy", "12", noisy.built_in),
@@ -67,7 +68,7 @@ def groups_of_jobs(cleanup: ExitStack) -> dict[str, dict[str, Job]]:
         "graphs": Job("15 runs on the digits", "PyTorch", "0.25", calls.graphs),
         "tune": Job("6 learning rates and 2 seeds on the digits", "PyTorch", "0.25", calls.tune),
         "verdict": Job("`dsgd.benchmark` of three methods on the digits", "PyTorch", "0.5", calls.verdict),
-        "equivalence": Job("README's equivalence", "PyTorch", "1.2", calls.equivalence),
+        "equivalence": Job("README's equivalence", "PyTorch", "1.1", calls.equivalence),
     }
     gallery = {}
     for name in SCRIPTS:

@@ -70,6 +70,8 @@ class StabilityEdge:
     - `final_twins`: the names of twins whose eigenvalue is computed only at the end of the run
     - `fixed_scale`: at the end of the run, add `edge_fixed_lambda_max`, the eigenvalue with rows of length 1 before
       each normalization and recomputed running statistics. `edge_scale` says whether the model allows that.
+    - `training_mode`: False leaves the `edge_training_` columns empty, which saves an eigenvalue where the modes differ
+    - `only_at`: measure after these steps alone, in place of `every` and the end
     """
 
     by_workers: ClassVar[bool] = True
@@ -83,9 +85,11 @@ class StabilityEdge:
     tolerance: float = field(default=0.0, kw_only=True)
     final_twins: tuple[str, ...] = field(default=(), kw_only=True)
     fixed_scale: bool = field(default=False, kw_only=True, metadata={FIRST_VALUE: False})
+    training_mode: bool = field(default=True, kw_only=True, metadata={FIRST_VALUE: True})
+    only_at: tuple[int, ...] = field(default=(), kw_only=True, metadata={FIRST_VALUE: ()})
 
     def __post_init__(self) -> None:
-        check_every(self.every)
+        check_every(self.every, self.only_at)
         check_least(self, examples=1, products=2)
         if not 0 <= self.tolerance < 1:
             raise bad_value("tolerance", self.tolerance, "a fraction of the eigenvalue, at least 0 and below 1")
@@ -100,13 +104,15 @@ class StabilityEdge:
         around, missing = probe_losses(snapshot, self.examples, float64), list[str]()
         rule, seed, peers, matrix = snapshot.rule, snapshot.seed, snapshot.peers, snapshot.params.matrix
         mean = self._of(around[""].hessian, rule, seed, missing)
+        trained = dict.fromkeys(mean)
         try:
-            training = training_hessian(snapshot, around[""])
-            trained = mean if training is None else self._of(training, rule, seed, missing)
+            if self.training_mode:
+                training = training_hessian(snapshot, around[""])
+                trained = mean if training is None else self._of(training, rule, seed, missing)
         except (RuntimeError, ValueError) as error:  # the values of evaluation mode still hold
             if _ends_measurement(error, snapshot):
                 raise
-            trained, reason = dict.fromkeys(mean), str(error).partition("\n")[0]
+            reason = str(error).partition("\n")[0]
             missing.append(f"the Hessian cannot be computed in training mode ({reason})")
         training = None  # frees its graphs
         values: Values = {f"edge_{name}": value for name, value in mean.items()}

@@ -161,7 +161,7 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
     models = models_of(arms)
     is_rescaled = any(arm.scale in RESCALED for arm in arms)
     quantity = "compared_sharpness" if is_rescaled else "sharpness"
-    is_final = is_rescaled or len(arms) > 1 or len(arms[0].course[f"sharpness_{DSGD}"]) < 2
+    is_final = is_rescaled or len(arms) > 1 or len(arms[0].course.get(f"sharpness_{arms[0].twins[1]}", ())) < 2
     for place, (label, names) in enumerate(models.items()):
         # The SAM twin often lies on D-SGD, which must show through.
         style = model_style(place, label) | ({"linestyle": "--"} if place else {"linewidth": 2.6, "markersize": 7})
@@ -174,11 +174,13 @@ def _sharpness(axes: Axes, arms: Sequence[Arm]) -> str:
     # Under a falling learning rate the threshold rises without bound, so the models set the axis.
     top = axes.get_ylim()[1]
     is_same_mode = all(arm.course.get("training_sharpness") == arm.course.get(f"sharpness_{DSGD}") for arm in arms)
-    if is_same_mode and not is_rescaled and (len(arms) > 1 or not is_final):  # the threshold is that of training mode
-        thresholds = {place: point.mean.estimate for place, point in _points(arms, "threshold").items()}
+    thresholds = {place: point.mean.estimate for place, point in _points(arms, "threshold").items()}
+    if len(arms) == 1 and is_final:
+        thresholds = dict.fromkeys((-1, len(models)), thresholds[max(thresholds)])
+    is_in_view = any(0 < (threshold or 0.0) < top for threshold in thresholds.values())
+    if is_in_view and is_same_mode and not is_rescaled:  # the threshold is that of training mode
         style = DOTTED if len(arms) == 1 else DOTTED | {"linestyle": "", "marker": "_", "markersize": 24}
-        if any(0 < (threshold or 0.0) < top for threshold in thresholds.values()):
-            axes.plot([*thresholds], floats([*thresholds.values()]), label="stability threshold", **style)
+        axes.plot([*thresholds], floats([*thresholds.values()]), label="stability threshold", **style)
     axes.set(title="Sharpness" + " at the end" * is_final, ylabel=fill(f"top Hessian eigenvalue{scale_of(arms)}", 24))
     if is_final and axes.dataLim.y0 > 0:  # one wide interval would flatten a linear axis
         axes.set(yscale="log", ylim=(axes.dataLim.y0 / 1.2, 1.2 * top))

@@ -161,7 +161,7 @@ class Found:
         return import_pandas().DataFrame(rows).astype({"estimate": float, "lo": float, "hi": float})
 
     def plot(self, *, out: str | Path | None = None, ax: Plotted | None = None) -> Plotted:
-        """Plot the fraction that SAM explains, and the sharpness: during training, or for each of several arms.
+        """Plot the fraction that SAM explains, and the sharpness. One arm with over two `points` gets its course.
 
         Args:
             out: A PDF, SVG or PNG file to write.

@@ -78,7 +78,7 @@ NO_CHANGE = r"ends about as sharp \(1.00 .* There is no clear difference for SAM
         ({"twin": 0.4}, "overshoots", r"SAM twin overshoots D-SGD's change in sharpness \(132 %"),
         ({"twin": 0.1}, "overshoots", r"SAM twin overshoots .* \(332 %"),
         ({"twin": 0.6}, "falls short", r"SAM twin falls short of .* \(74 %"),
-        ({"twin": 2.0}, "falls short", r"SAM twin falls short of .* \(-100 %"),
+        ({"twin": 2.0}, "differs", r"SAM twin does not match .* \(D-SGD is 0.25"),
         ({"sharp": 0.94, "twin": 0.94}, "matches", r"100 % \[52, 193\] of it"),
         ({"sharp": 0.96, "twin": 0.96}, "unclear", "It is undecided whether the SAM twin matches D-SGD.* seeds"),
         (
@@ -184,9 +184,9 @@ def test_one_seed_shows_the_interval_of_its_draws():
 
 def test_batches_with_other_verdicts_are_told_apart_and_divergence_is_counted():
     ended = arm_of(256, [], TWINS, ["seed 0: the twin centralized is not finite"])
-    arms = [arm(batch=16), arm(sharp=0.66, twin=1.2), ended]
+    arms = [arm(batch=16), arm(sharp=0.66, twin=0.9), ended]
     (_, of_sam, lost, trend, *_), rows = sentences_of(answer_of(arms)), rows_of(*arms)
-    assert re.match(r"The SAM twin matches .* size 16 \(100 % .* falls short of it at batch size 64 \(-44 %", of_sam)
+    assert re.match(r"The SAM twin matches .* size 16 \(100 % .* falls short of it at batch size 64 \(25 %", of_sam)
     assert lost == "D-SGD diverged in all seeds at batch size 256."
     assert trend.startswith("As the total batch size grows from 16 to 64 (fixed learning rate)")
     assert rows["side of the stability threshold"] == ["below", "at", "unknown"]

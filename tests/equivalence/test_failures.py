@@ -37,12 +37,23 @@ def test_a_collapsed_twin_is_named_and_its_sharpness_is_in_no_mean():
 def test_a_twin_that_mostly_fails_does_not_match():
     found = arm([history(seed, sam=AT_CHANCE if seed < 3 else None) for seed in range(5)])
     assert found.conclusion == "failed"
-    assert "does not match D-SGD, since it failed in most seeds" in answer_of([found])
+    assert "does not match D-SGD, since one of them failed in most seeds" in answer_of([found])
 
 
 def test_a_collapsed_dsgd_is_not_called_flatter():
     found = arm([history(seed, gain=-0.7, sharp=0.01, trained=(2.3, 0.3)) for seed in range(5)])
     assert (found.flatness, found.generalisation) == ("unknown", "D-SGD failed")
+    assert found.conclusion == "failed"
+
+
+@pytest.mark.parametrize(
+    ("lost", "flatness", "said"), [(2, "flatter", "in 3 of 5 seeds)"), (3, "unknown", "not be judged")]
+)
+@pytest.mark.parametrize("trained", [(2.3, 0.3), (0.3, 2.3)])
+def test_a_verdict_needs_most_seeds(trained, lost, flatness, said):
+    found = arm([history(seed, trained=trained) if seed < lost else history(seed) for seed in range(5)])
+    assert (found.flatness, found.conclusion == "matches") == (flatness, False)
+    assert said in answer_of([found])
 
 
 def test_untrained_models_keep_their_numbers_and_get_no_verdict():
@@ -53,6 +64,7 @@ def test_untrained_models_keep_their_numbers_and_get_no_verdict():
 def test_a_diverged_twin_is_named():
     found = replace(arm([history(0), history(1)], ["seed 2: not finite"]), diverged_twins=("rotated",))
     assert "The SAM twin diverged in 1 of 3 seeds." in answer_of([found])
+    assert arm([history(0), history(1)], ["not finite"] * 3, diverged_twins=("rotated",)).conclusion == "failed"
 
 
 @pytest.mark.parametrize(

@@ -79,9 +79,20 @@ def test_on_non_iid_data_the_baseline_is_trained_only_on_request(small, partitio
 
 
 def test_one_total_batch_size_has_one_learning_rate_in_the_whole_sweep(small):
-    plans = plans_of(dsgd.grid(small, n=[4, 8], lr=[0.1, 0.3]), batches=(32, 64), rate="scaled")
+    plans = plans_of(dsgd.grid(small, n=[8, 4], lr=[0.1, 0.3]), batches=(32, 64), rate="scaled")
     for key, plan in plans.items():
         assert [runs[0].when(0).lr for runs in plan.runs.values()] == pytest.approx([2 * key["lr"], 4 * key["lr"]])
+
+
+def test_rates_that_differ_with_n_belong_to_their_own_totals(small):
+    runs = dsgd.grid(lambda n: small(n=n, lr=0.25 if n == 4 else 0.5), n=[2, 4, 8])
+    plans = plans_of(runs, batches=(32,), rate="scaled")
+    assert [plan.first.when(0).lr for plan in plans.values()] == pytest.approx([2, 0.5, 0.5])
+
+
+def test_epochs_must_not_give_each_n_another_length():
+    with pytest.raises(KnobError, match=r"^epochs: .* expected steps"):
+        plans_of(dsgd.grid(dsgd.Run, n=[4, 8], epochs=[2]), batches=(64,))
 
 
 @pytest.mark.parametrize(
@@ -111,6 +122,7 @@ def test_the_gradients_are_compared_at_the_middles_of_intervals_and_of_rounds(sm
     assert Plan(small(steps=40), batches=(16, 32)).steps == [5, 15, 25, 35]
     assert Plan(small(steps=2), points=4).steps == [1, 2]
     assert Plan(small(local_steps=5)).steps == [7, 17]
+    assert Plan(small(local_steps=2), points=4).steps == [3, 8, 13, 18]
     assert Plan(small(), points=0).steps == []
 
 

@@ -11,9 +11,10 @@ from dsgd.errors import KnobError
 from dsgd.study import Key
 from dsgd.study.equivalence.answer import answer_of
 from dsgd.study.equivalence.figure import draw_figure, scaling_panels
+from dsgd.study.equivalence.findings import arm_of
 from dsgd.study.equivalence.tables import settings_table, table_of
 from dsgd.study.equivalence.trends import swept_gaps, trends_of, with_exponents
-from tests.helpers.planted_arms import arm, history
+from tests.helpers.planted_arms import TWINS, arm, completed, history
 
 QUICK = {"seeds": 2, "examples": 16, "progress": False, "lr_factors": [], "baseline": False}
 
@@ -53,6 +54,25 @@ def test_a_collapsed_run_is_not_fitted():
     collapsed = replace(arm([history(1, regulariser=1e-6, trained=(2.3, 2.3))]), settings={"lr": 50})
     first, *_ = with_exponents([planted([1], lr=1), planted([4], lr=2), collapsed])
     assert first.values["power"].estimate == pytest.approx(2)
+
+
+def test_a_seed_that_has_collapsed_everywhere_is_in_no_regulariser():
+    arms = []
+    for n in (1, 2):
+        histories = [history(1, regulariser=n**2), history(1, regulariser=100 / n, trained=(2.3, 0.3))]
+        arms.append(replace(arm(histories), settings={"n": n}))
+    first, _ = with_exponents(arms)
+    assert (first.values["power"].estimate, first.values["regulariser"].estimate) == pytest.approx((2, 0.1))
+
+
+def test_a_point_with_equal_replicas_adds_no_loss():
+    assert arm_of(64, {0: completed(history(1))}, TWINS, points=4).values["regulariser"].estimate == pytest.approx(0.05)
+
+
+def test_the_table_has_the_rates_that_were_trained():
+    arms = [replace(planted([1], lr=lr), lr=2 * lr) for lr in (0.1, 0.5)]
+    assert [row[:2] for row in settings_table(arms).rows] == [["0.1", "0.2"], ["0.5", "1"]]
+    assert "alone may cause" not in answer_of(arms)
 
 
 @pytest.mark.slow

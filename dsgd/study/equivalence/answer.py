@@ -140,7 +140,10 @@ def _sharpness(arms: Sequence[Arm]) -> list[str]:
     def ratios(some: Sequence[Arm]) -> str:
         if some[0].flatness == "unknown" or (has_decided and some[0].flatness == "unclear"):
             return ""
-        return f"{spanned([value_of(arm, RATIO) for arm in some], hundredths)} times as sharp"
+        found = [value_of(arm, RATIO) for arm in some]
+        seeds = some[0].seeds + len(some[0].diverged)
+        of_some = f", in {found[0].n} of {seeds} seeds" if len(some) == 1 and found[0].n < seeds else ""
+        return f"{spanned(found, hundredths)} times as sharp{of_some}"
 
     clauses = _outcomes(arms, lambda arm: phrases[arm.flatness], ratios, subject)
     return [f"compared with {common_reference(arms)}{scale_of(arms)}, {clause}" for clause in clauses]
@@ -164,7 +167,7 @@ def _sam(arms: Sequence[Arm]) -> list[str]:
         OVERSHOOTS: f"{subject}overshoots {change}",
         FALLS_SHORT: f"{subject}falls short of {change}",
         DIFFERS: f"{subject}does not match {name}'s sharpness",
-        TWIN_FAILED: f"{subject}does not match {name}, since it failed in most seeds",
+        TWIN_FAILED: f"{subject}does not match {name}, since one of them failed in most seeds",
         "unclear": f"it is undecided whether the SAM twin matches {name}",
         NO_DIFFERENCE: f"there is no clear difference{origin} for SAM to explain",
     }

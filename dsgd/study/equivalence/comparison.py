@@ -41,11 +41,12 @@ TWIN_FAILED, NO_DIFFERENCE = "failed", "no difference"
 MISSES = (OVERSHOOTS, FALLS_SHORT, DIFFERS, TWIN_FAILED)
 MATCHING = 2.0  # the SAM twin matches D-SGD's change in log sharpness if the interval lies within this factor of it
 CLEARLY_OFF = 1.25  # unless the interval excludes D-SGD's change, and the estimate is off by more than this factor
+MOST_APART = 0.25  # of the seeds, in which a twin that matches may fail while D-SGD trains, or the reverse
 Question = tuple[str, list[float], list[Region]]  # its name, each seed's number, and where an interval would decide it
 
 
 def _open_share(arm: Arm) -> Iterator[Question]:
-    if arm.conclusion == "unclear" and change_of(value_of(arm, TWIN_RATIO)):
+    if arm.conclusion == "unclear" and arm.flatness != "unknown" and change_of(value_of(arm, TWIN_RATIO)):
         matching = 1 - MATCHING, 1 - 1 / MATCHING
         yield "SAM", missed_changes(arm), [matching, (-math.inf, 0.0), (0.0, math.inf)]
 
@@ -54,19 +55,35 @@ def _conclusion(arm: Arm) -> str:
     """Compare the SAM twin's change of sharpness with D-SGD's."""
     if arm.conclusion == NOTHING:
         return NOTHING
-    if is_untrained(arm):
-        return "unclear"
-    if len({*arm.failed.get(arm.twins[1], ())} - {*arm.failed.get(DSGD, ())}) > arm.seeds / 2:
+    own, twin = (_lost_seeds(arm, model) for model in (DSGD, arm.twins[1]))
+    both = len({*arm.failed.get(DSGD, ())} & {*arm.failed.get(arm.twins[1], ())})
+    apart = max(own, twin) - both  # the seeds in which only one of them has trained
+    seeds = arm.seeds + len(arm.diverged)
+    if apart > seeds / 2:
         return TWIN_FAILED
     share, ratio = value_of(arm, SHARE), value_of(arm, TWIN_RATIO)
-    if change_of(ratio):
+    if not _is_representative(arm, ratio):
+        return "unclear"
+    is_opposite = change_of(ratio) and share.hi is not None and share.hi < 0
+    if change_of(ratio) and not is_opposite:
         if _is_off(share, CLEARLY_OFF):
             return OVERSHOOTS if (share.estimate or 0.0) > 1 else FALLS_SHORT
         if is_within(share, 1 / MATCHING, MATCHING):
-            return MATCHES
-    if _is_off(value_of(arm, f"sharpness_ratio_vs_{arm.twins[1]}"), SHARPNESS_MARGIN):
+            return MATCHES if apart <= MOST_APART * seeds else "unclear"
+    if is_opposite or _is_off(value_of(arm, f"sharpness_ratio_vs_{arm.twins[1]}"), SHARPNESS_MARGIN):
         return DIFFERS
     return NO_DIFFERENCE if ratio.lo is not None and not change_of(ratio) else "unclear"
+
+
+def _lost_seeds(arm: Arm, model: str) -> int:
+    """Count the seeds in which a model failed, and those that it alone has ended by diverging."""
+    is_twin_alone = model != DSGD and arm.diverged_twins == (model,)
+    return len(arm.failed.get(model, ())) + len(arm.diverged) * is_twin_alone
+
+
+def _is_representative(arm: Arm, ratio: Interval) -> bool:
+    """True if a sharpness ratio is that of trained models in most of the seeds."""
+    return ratio.n > (arm.seeds + len(arm.diverged)) / 2 and not is_untrained(arm)
 
 
 def _is_off(ratio: Interval, factor: float) -> bool:
@@ -262,7 +279,7 @@ def _margin(arm: Arm, model: str, measure: str) -> float:
 
 def _flatness(arm: Arm) -> str:
     ratio = value_of(arm, RATIO)
-    if not ratio.n or is_untrained(arm):
+    if not _is_representative(arm, ratio):
         return "unknown"
     if change := change_of(ratio):
         return "flatter" if change < 0 else "sharper"

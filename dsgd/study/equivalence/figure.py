@@ -17,7 +17,15 @@ from dsgd.reports.plots import MARKERS, Series, add_legend, draw_runs, floats, l
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.clauses import place_text
 from dsgd.study.equivalence.final_models import RESCALED
-from dsgd.study.equivalence.findings import CENTRALIZED_REGULARISER, DIVISORS, DSGD, MISSING, Arm, seed_values
+from dsgd.study.equivalence.findings import (
+    CENTRALIZED_REGULARISER,
+    DIVISORS,
+    DSGD,
+    MISSING,
+    REGULARISER,
+    Arm,
+    seed_values,
+)
 from dsgd.study.equivalence.tables import (
     TERM_LABELS,
     common_name,
@@ -28,7 +36,7 @@ from dsgd.study.equivalence.tables import (
     reference_label,
     scale_of,
 )
-from dsgd.study.equivalence.trends import BATCH, GAP, REGULARISER, Trend, places_of
+from dsgd.study.equivalence.trends import BATCH, GAP, Trend, places_of
 
 if TYPE_CHECKING:
     from pathlib import Path

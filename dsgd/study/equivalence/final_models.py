@@ -12,9 +12,11 @@ import numpy as np
 from dsgd.statistics import Interval
 from dsgd.study.equivalence.failures import failed_models
 from dsgd.study.equivalence.findings import (
+    CENTRALIZED_REGULARISER,
     CURVES,
     DSGD,
     FAIR_TWIN,
+    REGULARISER,
     SAME_RATE,
     Arm,
     History,
@@ -45,7 +47,7 @@ UNSEEN = 3  # the rule of three: what no test example shows may still concern th
 class _Model:
     """A model's histories by seed, and its `owner` in their columns: a twin, or `DSGD` for a run's own model.
 
-    The seeds that are `left_out` have no sharpness. That of a collapsed model says nothing of flatness.
+    The seeds that are `left_out` have no sharpness and no regulariser. Those of a collapsed model mean nothing.
     """
 
     histories: Mapping[int, History]
@@ -95,6 +97,10 @@ def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mappin
         for name, failed in arm.failed.items():
             models[name] = replace(models[name], left_out=failed)
 
+    for name, owner in ((REGULARISER, DSGD), (CENTRALIZED_REGULARISER, FAIR_TWIN)):
+        if name in arm.values:
+            kept = {seed: own[name] for seed, own in arm.by_seed.items() if seed not in models[owner].left_out}
+            arm = _with_value(arm, name, kept, of_positive)
     for name, model in models.items():
         for split in ("test", "train"):
             arm = _with_value(arm, f"{split}_accuracy_{name}", model.final(f"{split}_accuracy"), of_fractions)

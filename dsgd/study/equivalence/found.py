@@ -255,7 +255,7 @@ class Found:
     def _main_table(self, width: float = math.inf) -> PaperTable:
         """Return the table below the answer, with a row for each model of a single arm, or else for each arm."""
         arms = [*self.arms.values()]
-        return models_table(arms) if len(arms) == 1 else settings_table(arms, width)
+        return models_table(arms, width) if len(arms) == 1 else settings_table(arms, width)
 
     @property
     def _question(self) -> str:

@@ -12,6 +12,8 @@ import numpy as np
 from dsgd.statistics import FEW_SEEDS, Interval
 from dsgd.study.equivalence.findings import paired_interval
 
+ROUNDING = 1e-3  # a half-width below this fraction of the least visible one comes from rounding
+
 
 def difference_interval(differences: Iterable[float | None], error: float, unseen: float = 0.0) -> Interval:
     """Return a mean difference with its interval over seeds and test examples.
@@ -24,7 +26,9 @@ def difference_interval(differences: Iterable[float | None], error: float, unsee
     over_seeds = paired_interval(differences)
     if over_seeds.estimate is None or over_seeds.half_width is None:
         return over_seeds
-    reach = math.hypot(over_seeds.half_width, error) or unseen
+    reach = math.hypot(over_seeds.half_width, error)
+    if reach < ROUNDING * unseen:
+        reach = unseen
     return replace(over_seeds, lo=over_seeds.estimate - reach, hi=over_seeds.estimate + reach)
 
 

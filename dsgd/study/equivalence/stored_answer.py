@@ -41,7 +41,7 @@ def plans_in(folder: Path, plans: Mapping[Key, Plan]) -> Mapping[Key, Plan]:
     for plan in plans.values():
         if not plan.intervals:
             _refuse(folder, "have compared the gradients, which points=0 omits")
-        if plan.rate != "fixed" and plan.base_total != plan.own_total:
+        if plan.rate != "fixed" and plan.base_total not in (None, plan.own_total):
             _refuse(folder, "have different learning rates at one total batch size")
         if plan.decays and (len(plans) > 1 or len(plan.batches) > 1):
             _refuse(folder, "have measured the regularisers at steps which their decaying learning rate biases")

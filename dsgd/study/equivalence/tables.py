@@ -22,6 +22,7 @@ from dsgd.study.equivalence.findings import (
     FAIR_TWIN,
     MISSING,
     NOTHING,
+    REGULARISER,
     SAME_RATE,
     Arm,
     change_of,
@@ -30,7 +31,7 @@ from dsgd.study.equivalence.findings import (
 )
 from dsgd.study.equivalence.plan import ANTITHETIC, BASELINE, CENTRALIZED
 from dsgd.study.equivalence.power import most_feasible
-from dsgd.study.equivalence.trends import BATCH, REGULARISER, places_of, trend_through, trends_of
+from dsgd.study.equivalence.trends import BATCH, places_of, trend_through, trends_of
 
 Columns = dict[tuple[str, str], list[str]]  # by the two lines of the head: each row's cell
 
@@ -341,7 +342,7 @@ def _seeds_needed(arm: Arm, question: str) -> str:
     return f"about {total}" if total else f"over {most_feasible(arm.seeds + len(arm.diverged))}"
 
 
-def models_table(arms: Sequence[Arm]) -> PaperTable:
+def models_table(arms: Sequence[Arm], width: float = math.inf) -> PaperTable:
     """Return the final models' test result and sharpness, with a row for each arm and model."""
     rows = []
     for index in range(len(arms)):
@@ -361,6 +362,8 @@ def models_table(arms: Sequence[Arm]) -> PaperTable:
     add((heading, "mean"), "compared_sharpness", digits)
     add((heading, f"over {reference_label(arms)}"), "compared_ratio", hundredths)
     columns["failed", "seeds"] = [_failed(arms[index], model) for index, _, model in rows]
+    if _width(_paper_table(columns, arms)) > width:
+        del columns[measure, "training"]
     return _paper_table(columns, arms)
 
 
@@ -406,8 +409,9 @@ def _place_columns(arms: Sequence[Arm]) -> Columns:
     if len({arm.batch for arm in arms}) > 1:
         columns["total", "batch"] = [str(arm.batch) for arm in arms]
     rates = [f"{arm.lr:.3g}" for arm in arms]
-    if len({*rates}) > 1 and not any(name.rpartition(".")[2] == "lr" for name in names):
-        columns["", "lr"] = rates
+    is_swept = any(all(arm.settings.get(name) == arm.lr for arm in arms) for name in names)
+    if len({*rates}) > 1 and not is_swept:
+        columns["learning", "rate"] = rates
     return columns
 
 

@@ -14,9 +14,9 @@ from dsgd.statistics import Interval
 from dsgd.study.equivalence.clauses import is_short, outcomes
 from dsgd.study.equivalence.comparison import BOTH_FAILED, DSGD_FAILED, RATIO, SHARPNESS_MARGIN, is_within
 from dsgd.study.equivalence.final_models import ratio_change
-from dsgd.study.equivalence.findings import CENTRALIZED_REGULARISER, change_of, value_of
+from dsgd.study.equivalence.findings import CENTRALIZED_REGULARISER, REGULARISER, change_of, value_of
 from dsgd.study.equivalence.tables import hundredths, spanned
-from dsgd.study.equivalence.trends import BATCH, GAP, REGULARISER, Trend
+from dsgd.study.equivalence.trends import BATCH, GAP, Trend, is_rate
 
 LEAST_EXPONENT = -0.1  # an interval that contains 0 and stays above this shows no decrease
 GROWS, STAYS, SHRINKS, DIPS = "grows", "does not shrink", "shrinks", "shrinks only between some values"
@@ -96,7 +96,7 @@ def _follows_rate(trends: Sequence[Trend]) -> bool:
     """True if the learning rate changes along an axis that is not the learning rate itself."""
     for trend in trends:
         rates = [arm.lr for arm in trend.arms]
-        if len({*rates}) > 1 and rates != [*trend.positions]:
+        if len({*rates}) > 1 and not is_rate(trend.axis) and rates != [*trend.positions]:
             return True
     return False
 

@@ -12,12 +12,12 @@ from dsgd.statistics import Interval, log_slope
 from dsgd.storage.run_folder import jsonable
 from dsgd.study.analysis.gaps import gap_of
 from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.final_models import ratio_change
+from dsgd.study.equivalence.final_models import is_untrained, ratio_change
 from dsgd.study.equivalence.findings import (
     CENTRALIZED_POWER,
     CENTRALIZED_REGULARISER,
-    DSGD,
     MISSING,
+    REGULARISER,
     Arm,
     interval,
     of_positive,
@@ -28,7 +28,6 @@ from dsgd.training.provenance.own_parts import described
 from dsgd.training.run import Run
 
 BATCH, GAP = "total batch size", "spectral gap"
-REGULARISER = "regulariser"
 
 Place = dict[str, Any]  # the values that tell one arm or trend from the others
 
@@ -88,10 +87,10 @@ class Trend:
         return len({(arm.batch, arm.lr) for arm in self.arms}) > 1 and self.power(CENTRALIZED_REGULARISER).n > 0
 
     def _positive(self, arm: Arm, name: str) -> dict[int, float]:
-        """Return a regulariser by seed. One of a failed model counts only if that seed has failed everywhere."""
-        failed = {*arm.failed.get(DSGD, ())}
-        failed &= {seed for other in self.arms for seed in other.by_seed if seed not in other.failed.get(DSGD, ())}
-        values = {seed: own.get(name) or 0.0 for seed, own in arm.by_seed.items() if seed not in failed}
+        """Return a regulariser by seed. That of untrained models counts only in a trend that has no others."""
+        if is_untrained(arm) and not all(map(is_untrained, self.arms)):
+            return {}
+        values = {seed: own.get(name) or 0.0 for seed, own in arm.by_seed.items()}
         return {seed: value for seed, value in values.items() if value > 0}
 
 
@@ -124,6 +123,11 @@ def trends_of(arms: Sequence[Arm]) -> dict[str, list[Trend]]:
             if positions[0] < positions[-1]:
                 trends.setdefault(axis, []).append(Trend(axis, others, ordered, positions))
     return trends
+
+
+def is_rate(setting: str) -> bool:
+    """True for the name of the learning rate's setting."""
+    return setting in ("lr", "learning_rate", "learning_rate.lr")
 
 
 def _is_number(name: str, value: object) -> bool:

@@ -1,6 +1,6 @@
 """Measure the scaling exponents of the regularisers in plain PyTorch, and print them beside `dsgd.equivalence`'s.
 
-    python -m benchmarks.exponents    # the plain loop takes three minutes of one core
+    python -m benchmarks.exponents > benchmarks/results/exponents.md    # about six minutes of one core
 
 The plain loop takes only the digits' tensors from dsgd, and has random numbers of its own. D-SGD's regulariser is that
 of Zhu et al. 2023 (arXiv 2306.02913), and centralized SGD's that of Smith et al. 2021 (arXiv 2101.12176).
@@ -25,6 +25,12 @@ from dsgd.statistics import shown
 
 STEPS, MIDDLES, PROBED, PAIRS, SEEDS = 160, (20, 60, 100, 140), 256, 500, 5
 N, LR, BATCHES, SIZES, BATCH_OF_SIZES = 16, 0.1, [128, 1024], [4, 8, 16, 32, 64], 256
+HEAD = """# Scaling exponents beside plain PyTorch
+
+Measured by `python -m benchmarks.exponents`: an MLP on the digits, on a ring, for 160 steps. The total batch size grows
+from 128 to 1,024 at n = 16, and n from 4 to 64 at a total batch size of 256. Brackets are 95 % confidence intervals
+over five seeds. The two sides have different random numbers.
+"""
 COMMON: dict[str, Any] = {"task": "digits", "model": {"name": "mlp", "widths": [32]}, "topology": "ring", "lr": LR}
 
 
@@ -99,6 +105,7 @@ def main(only_plain: bool) -> None:
     torch.set_num_threads(1)
     train = dsgd.Run(task="digits").task.data.load().train
     x, y = torch.tensor(train.x).flatten(1).double(), torch.tensor(train.y).long()
+    print(HEAD)
     print("| exponent in | learning rate | regulariser of | plain PyTorch | dsgd |\n| --- | --- | --- | --- | --- |")
 
     for rate in ("scaled", "fixed"):

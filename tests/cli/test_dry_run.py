@@ -111,7 +111,7 @@ def test_an_equivalence_times_all_metrics_and_runs_but_only_in_a_dry_run(small, 
     assert str(counted).endswith("2 twins, measured 2 times, and 3 centralized runs")
     assert "measured" not in str(replace(counted, measurements=0))
     timed = cost_of([plan], missing, LocalBackend("cpu"), timed=True)
-    assert timed.seconds == 2 * (2 * 100 + 2 * 1 + 10) + 3 * 10
+    assert timed.seconds == 2 * (2 * 100 + 1 + 10) + 3 * 10
 
 
 @pytest.mark.slow

@@ -161,7 +161,7 @@ def _sam(arms: Sequence[Arm]) -> list[str]:
     """Say how much the SAM twin reproduces of the difference in log sharpness between D-SGD and the fair twin."""
     name, subject = common_name(arms), "the SAM twin "
     origin = " from the fair twin" if any(map(has_separate_twin, arms)) else ""
-    change = f"{name}'s change in sharpness{origin}"
+    change = f"{name}'s change in log sharpness{origin}"
     phrases = {
         MATCHES: f"{subject}matches {change}",
         OVERSHOOTS: f"{subject}overshoots {change}",
@@ -236,9 +236,15 @@ def _twin_test_results(arms: Sequence[Arm]) -> list[str]:
         found = [_negated(value_of(arm, f"{measure}_difference_vs_{arm.twins[1]}")) for arm in some]
         if twin_test_result(some[0]).endswith("seed"):  # the interval includes 0
             found = [Interval(one.estimate, None, None, one.n) for one in found]
-        return spanned(found, lambda one: difference(one, measure))
+        return _differences(found, measure)
 
     return _outcomes(arms, phrase, differences, subject)
+
+
+def _differences(found: Sequence[Interval], measure: str) -> str:
+    """Format differences. A range of means must not pass for a confidence interval."""
+    text = spanned(found, lambda one: difference(one, measure))
+    return f"means of {text}" if text and len(found) > 1 else text
 
 
 def _negated(found: Interval) -> Interval:
@@ -250,7 +256,7 @@ def _gradient(arm: Arm) -> list[str]:
     share = value_of(arm, "share")
     if not share.n:
         return _heterogeneity([arm])
-    claim = f"SAM explains {percent(share)} of the difference between the replicas' mean gradient and SGD's"
+    claim = f"in the gradients of single steps, SAM explains {percent(share)} of the difference from SGD"
     return [f"{claim}, which data heterogeneity dominates" if is_heterogeneous(arm) else claim]
 
 
@@ -317,7 +323,7 @@ def _scores(other: Callable[[Arm], str | None]) -> Some:
     def text(some: Sequence[Arm]) -> str:
         measure = measure_of(some[0])
         found = [value_of(arm, f"{measure}_difference_vs_{other(arm)}") for arm in some if measure_of(arm) == measure]
-        return spanned(found, lambda one: difference(one, measure))
+        return _differences(found, measure)
 
     return text
 

@@ -2,17 +2,14 @@
 
 python -m benchmarks.fusion steps [MODULE:N:B ...]   # a whole step with gossip and data; about 3 minutes
 python -m benchmarks.fusion threads [MODULE:N:B ...] # the same step on two threads, over one
-python -m benchmarks.fusion equivalence              # one seed of the default equivalence; about 6 minutes
 python -m benchmarks.fusion memory                   # LeNet-5 up to n = 1,024
 
-Steps take turns on one thread, and a cell is the median of their ratios. The one model gets a ready mini-batch. The
-equivalence is timed once.
+Steps take turns on one thread, and a cell is the median of their ratios. The one model gets a ready mini-batch.
 """
 
 from __future__ import annotations
 
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from statistics import median
@@ -21,7 +18,6 @@ from typing import Any
 import torch
 from torch.nn.functional import cross_entropy
 
-import dsgd
 from dsgd.backends.local import keep_freed_memory
 from dsgd.ensemble.threads import torch_threads
 
@@ -32,7 +28,6 @@ from .suite import CUSTOM
 from .workloads import Step, Workload
 
 SECONDS = 8.0  # for each workload
-STEPS = 100  # of the equivalence
 
 Table = Iterator[Sequence[object]]  # its head, and then its rows
 
@@ -86,35 +81,6 @@ def threads(workloads: Sequence[Workload]) -> Table:
         yield workload.model, workload.n, workload.batch_size, *ratios(*both)
 
 
-def equivalence(workloads: Sequence[Workload]) -> Table:
-    """Time one seed on Fashion-MNIST, with the one model before and after it."""
-    yield "module", "n", "B", "one model, s", "equivalence, s", "trainings of one model", "the same on two threads"
-    for workload in workloads or (Workload("lenet", 16, 8), Workload("bn16", 8, 32)):
-        run = dsgd.Run(
-            task="fashion_mnist",
-            model=MODULES[workload.model][0],
-            n=workload.n,
-            batch_size=workload.batch_size,
-            steps=STEPS,
-            lr=0.02,
-            optimizer={"name": "sgd", "momentum": 0.9},
-            metrics=(),  # the equivalence chooses its own
-        )
-        dsgd.train(replace(run, steps=2))  # it loads the data
-        plain = {"one": one_model(workload, momentum=0.9)}
-        of_one = timed(plain, SECONDS)["one"]
-        seconds = []
-        for count in (1, 2):
-            began = time.perf_counter()
-            with torch_threads(count):
-                dsgd.equivalence(run, seeds=1, progress=False)
-            seconds.append(time.perf_counter() - began)
-            of_one += timed(plain, SECONDS)["one"]
-        one = STEPS * median(of_one)
-        cells = one, seconds[0], seconds[0] / one, seconds[1] / one
-        yield workload.model, workload.n, workload.batch_size, *(f"{cell:.1f}" for cell in cells)
-
-
 def memory(workloads: Sequence[Workload]) -> Table:
     """Measure the time and the peak memory of a step as n grows."""
     yield "module", "n", "B", "ms per step", "parameters, MB", "peak, MB", "peak with fusion=never, MB"
@@ -131,9 +97,7 @@ def memory(workloads: Sequence[Workload]) -> Table:
         )
 
 
-TABLES: dict[str, Callable[[Sequence[Workload]], Table]] = {
-    table.__name__: table for table in (steps, threads, equivalence, memory)
-}
+TABLES: dict[str, Callable[[Sequence[Workload]], Table]] = {table.__name__: table for table in (steps, threads, memory)}
 
 
 def main(table: str = "steps", *cases: str) -> None:

@@ -106,7 +106,7 @@ def _sentences(arms: Sequence[Arm]) -> list[str]:
 
     sentences = []
     for sentence in (first_short(wordings) for wordings in topics if wordings):
-        keeps_case = any(sentence.startswith((f"{arm.name} ", f"{arm.name}'")) for arm in arms)
+        keeps_case = sentence.split()[0].removesuffix("'s") in {arm.name for arm in arms}
         sentences.append(f"{sentence}." if keeps_case else f"{sentence[0].upper()}{sentence[1:]}.")
     return sentences
 

@@ -76,6 +76,8 @@ NO_CHANGE = r"ends about as sharp \(1.00 .* There is no clear difference for SAM
         ({"sharp": 1.0, "twin": 0.5}, "differs", r"SAM twin does not match D-SGD's sharpness \(D-SGD is 2.00"),
         ({"twin": 0.45}, "matches", r"SAM twin matches .* \(115 %"),
         ({"twin": 0.4}, "overshoots", r"SAM twin overshoots D-SGD's change in log sharpness \(132 %"),
+        ({"twin": 0.33, "scatter": 6}, "overshoots", r"SAM twin overshoots .* \(160 % \[1[012]"),
+        ({"twin": 0.58, "scatter": 3}, "matches", r"SAM twin matches .* \(79 % \[6., 9.\]"),
         ({"twin": 0.1}, "overshoots", r"SAM twin overshoots .* \(332 %"),
         ({"twin": 0.6}, "falls short", r"SAM twin falls short of .* \(74 %"),
         ({"twin": 2.0}, "differs", r"SAM twin does not match .* \(D-SGD is 0.25"),

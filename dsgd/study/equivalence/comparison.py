@@ -40,7 +40,8 @@ MATCHES, OVERSHOOTS, FALLS_SHORT, DIFFERS = "matches", "overshoots", "falls shor
 TWIN_FAILED, NO_DIFFERENCE = "failed", "no difference"
 MISSES = (OVERSHOOTS, FALLS_SHORT, DIFFERS, TWIN_FAILED)
 MATCHING = 2.0  # the SAM twin matches D-SGD's change in log sharpness if the interval lies within this factor of it
-CLEARLY_OFF = 1.25  # unless the interval excludes D-SGD's change, and the estimate is off by more than this factor
+CLEARLY_OFF = 1.25  # unless the whole interval is off by more than this factor,
+FAR_OFF = 1.5  # or it excludes D-SGD's change, and the estimate is off by more than this one
 MOST_APART = 0.25  # of the seeds, in which a twin that matches may fail while D-SGD trains, or the reverse
 Question = tuple[str, list[float], list[Region]]  # its name, each seed's number, and where an interval would decide it
 
@@ -66,7 +67,8 @@ def _conclusion(arm: Arm) -> str:
         return "unclear"
     is_opposite = change_of(ratio) and share.hi is not None and share.hi < 0
     if change_of(ratio) and not is_opposite:
-        if _is_off(share, CLEARLY_OFF):
+        is_beyond = is_within(share, CLEARLY_OFF, math.inf) or is_within(share, -math.inf, 1 / CLEARLY_OFF)
+        if is_beyond or _is_off(share, FAR_OFF):
             return OVERSHOOTS if (share.estimate or 0.0) > 1 else FALLS_SHORT
         if is_within(share, 1 / MATCHING, MATCHING):
             return MATCHES if apart <= MOST_APART * seeds else "unclear"

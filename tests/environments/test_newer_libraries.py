@@ -134,7 +134,8 @@ def test_the_old_tf32_flags_are_optional(monkeypatch, small, flag):
 def test_fusion_loses_only_the_rule_of_a_missing_function(monkeypatch, name, module, table):
     function = getattr(torch, name)
     monkeypatch.delattr(torch, name)
-    assert vars(module)[table].keys() - runpy.run_path(module.__file__)[table].keys() == {function}
+    of_torch = vars(module)[table].keys() - {layers.by_channels}  # running the file again defines another
+    assert of_torch - runpy.run_path(module.__file__)[table].keys() == {function}
 
 
 def test_second_derivatives_need_no_weight_norm(monkeypatch):

@@ -178,7 +178,7 @@ def test_a_plot_has_no_sentence_and_takes_axes(result):
 
 def test_each_option_in_the_findings_has_a_keyword():
     for file in Path(found_module.__file__).parent.glob("*.py"):
-        if file.stem not in ("found", "plan", "measure", "stored_answer"):  # they write no findings
+        if file.stem not in ("found", "plan", "measure", "screen", "stored_answer"):  # they write no findings
             assert not re.findall(r"--[a-z]+", found_module._with_keywords(file.read_text(encoding="utf-8")))
 
 

@@ -141,8 +141,8 @@ class StabilityEdge:
         return values | ({"edge_missing": missing[0]} if missing else {})
 
     def try_out(self, snapshot: Snapshot) -> Values:
-        """Take the fewest Lanczos steps, for the mean model alone. A failure of the rest does not end a run."""
-        return replace(self, products=2, replicas=False, fixed_scale=False, training_mode=False)(snapshot)
+        """Take the fewest Lanczos steps, for the mean model alone."""
+        return replace(self, products=2, replicas=False)(snapshot)
 
     def _at_fixed_scale(self, snapshot: Snapshot, around: Mapping[str, ProbeLoss], missing: list[str]) -> Values:
         """Return `edge_scale`, and the eigenvalues at a fixed scale if the model has one."""

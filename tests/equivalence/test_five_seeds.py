@@ -32,3 +32,6 @@ def test_five_seeds_are_consistent_with_twenty(name, tmp_path):
     assert sum(answers[conclusion] for conclusion in {*OPEN, whole.conclusion}) >= 90
     if name == "ring":
         assert answers["matches"] >= 90
+    elif name == "non-iid":  # here a match would be wrong
+        assert whole.conclusion != "matches"
+        assert not answers["matches"]

@@ -150,10 +150,13 @@ def screened(inbox: Inbox, forgery: Forgery | None) -> Inbox:
     A replica whose own vector is not finite hears nobody, and so keeps it.
     """
     sound = _finite_rows(inbox.pool)
-    inbox = inbox.without(inbox.filled & ~sound[: len(inbox.receivers), None])
-    if forgery:
+    if not sound.all():
         # An attacker forges even if its own model has diverged.
-        inbox = forgery.forge(inbox.without(~sound[inbox.places] & ~np.isin(inbox.senders, forgery.attackers)))
+        forging = np.isin(inbox.senders, forgery.attackers if forgery else ())
+        is_deaf = ~sound[: len(inbox.receivers), None]
+        inbox = inbox.without((inbox.filled & is_deaf) | (~sound[inbox.places] & ~forging))
+    if forgery:
+        inbox = forgery.forge(inbox)
     if inbox.forged is not None:
         sound = np.concatenate([sound, _finite_rows(inbox.forged)])
     return inbox.without(~sound[inbox.places])

@@ -15,6 +15,7 @@ from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 SMALL_WEIGHT = 2**11  # numbers; for smaller weights, one call per row costs more than a copy of all rows
+NARROW = 16  # outputs; with fewer, MKL takes up to three times as long for x W^T as for its transpose
 
 
 def is_taken_by_row(weight: Tensor) -> bool:
@@ -60,6 +61,9 @@ Places = Mapping[int, Place]  # by the `id` of a parameter's tensor (k, ...)
 
 def product(x: Tensor, w: Tensor, b: Tensor | None) -> Tensor:
     """Return x W^T + b for inputs (k, B, features)."""
+    if w.shape[1] < NARROW <= x.shape[1] and is_taken_by_row(w):
+        transposed = torch.bmm(w, x.mT) if b is None else torch.baddbmm(b.unsqueeze(2), w, x.mT)
+        return transposed.mT.clone(memory_format=torch.contiguous_format)  # the next layer may change it in place
     return torch.bmm(x, w.mT) if b is None else torch.baddbmm(b.unsqueeze(1), x, w.mT)
 
 

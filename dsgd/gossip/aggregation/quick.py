@@ -25,11 +25,11 @@ from dsgd.gossip.aggregation.middle import MOST_COMPARED, comparisons, mean_of_m
 from dsgd.gossip.aggregation.rule import Aggregation, WeightedMean
 from dsgd.gossip.aggregation.trimmed_mean import TrimmedMean
 from dsgd.gossip.inbox import Inbox
-from dsgd.gossip.mixing import LONG_ROW
 
 if TYPE_CHECKING:
     from torch import Tensor
 
+LONG_ROW = 2**12  # numbers; for shorter vectors, a call for each message takes longer than a copy of all
 COLUMNS = 2**9  # at a time, so that a neighbourhood stays in the first cache while it is compared
 STRIPE = 2**12  # columns that all rows take in turn, so that a vector comes from memory once
 
@@ -188,6 +188,8 @@ def _add_up(out: Tensor, inbox: Inbox, places: dict[int, list[int]], weights: di
 
 
 def _pieces(inbox: Inbox, places: Iterable[int], size: int) -> dict[int, Sequence[Tensor]]:
+    if inbox.pool.shape[1] <= size:
+        return {place: [inbox.vector(place)] for place in places}
     return {place: inbox.vector(place).split(size) for place in places}
 
 

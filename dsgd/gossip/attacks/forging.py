@@ -6,6 +6,7 @@ same bits wherever the replicas are held.
 
 from __future__ import annotations
 
+from itertools import compress
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -13,7 +14,7 @@ import numpy as np
 from dsgd.declarations import declared
 from dsgd.errors import KnobError
 from dsgd.gossip.attacks.attack import Attack, AttackTraits, View
-from dsgd.gossip.inbox import Inbox
+from dsgd.gossip.inbox import NOBODY, Inbox
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -29,50 +30,55 @@ def forged(attack: Attack, attackers: tuple[int, ...], seed: int, inbox: Inbox) 
         return inbox
     vectors: list[Tensor] = []
     shares = vars(type(attack)).get("by_neighbourhood")
-    which, count = np.zeros_like(inbox.places), 0
-    known: dict[object, np.ndarray] = {}  # the rows among the forged ones, by what decides them
+    which: list[int] = []  # for each attacker's slot, its row among the forged vectors
+    known: dict[object, list[int]] = {}  # those of one receiver, by what decides them
     for row in np.flatnonzero(slots.any(axis=1)).tolist():
-        view = _view(inbox, row, slots[row], seed)
+        view, places = _view(inbox, row, slots[row].tolist(), seed)
         # By the vectors, not by their senders: stale messages of one sender may differ between its receivers.
-        honest = frozenset([row, *inbox.places[row, inbox.filled[row] & ~slots[row]].tolist()])
-        key = (honest, view.attackers) if shares else row
+        key = (frozenset(places), view.attackers) if shares else row
         if key not in known:
-            vectors.append(_as_rows(traits.forge(view), view, attack))
-            known[key] = count + np.arange(len(vectors[-1]))
-            count += len(vectors[-1])
-        which[row, slots[row]] = known[key]
-    return inbox.with_forged(torch.cat(vectors), slots, which)
+            first = len(vectors)
+            vectors += _as_rows(traits.forge(view), view, attack)
+            is_common = len(vectors) == first + 1
+            known[key] = [first] * len(view.attackers) if is_common else [*range(first, len(vectors))]
+        which += known[key]
+    rows = np.zeros_like(inbox.places)
+    rows[slots] = which
+    return inbox.with_forged(torch.stack(vectors), slots, rows)
 
 
-def _view(inbox: Inbox, row: int, attacking: np.ndarray, seed: int) -> View:
-    """Return what the attackers in the slots `attacking` (k,) know of a receiver."""
-    senders, weights, receiver = inbox.senders[row], inbox.weights[row], int(inbox.receivers[row])
-    heard = np.flatnonzero(inbox.filled[row] & ~attacking)
-    members = [(int(senders[slot]), int(inbox.places[row, slot]), float(weights[slot])) for slot in heard]
+def _view(inbox: Inbox, row: int, attacking: list[bool], seed: int) -> tuple[View, tuple[int, ...]]:
+    """Return what the attackers in the slots `attacking` know of a receiver, and the places of these vectors."""
+    # Lists, since NumPy takes longer for the few slots of one row.
+    senders, weights, receiver = inbox.senders[row].tolist(), inbox.weights[row].tolist(), int(inbox.receivers[row])
     # The number of empty slots depends on who else is held here, and must not change the order of a sum.
-    own_weight = 1 - sum(weights.tolist())
-    honest, places, entries = zip(*sorted([*members, (receiver, row, own_weight)]), strict=True)
-    return View(
+    members = [(receiver, row, 1 - sum(weights))]
+    for sender, place, weight, attacks in zip(senders, inbox.places[row].tolist(), weights, attacking, strict=True):
+        if sender != NOBODY and not attacks:
+            members.append((sender, place, weight))
+    honest, places, entries = zip(*sorted(members), strict=True)
+    view = View(
         vectors=tuple(map(inbox.vector, places)),
         honest=honest,
         weights=entries,
         receiver=receiver,
-        attackers=tuple(senders[attacking].tolist()),
-        attackers_weight=sum(weights[attacking].tolist()),
+        attackers=tuple(compress(senders, attacking)),
+        attackers_weight=sum(compress(weights, attacking)),
         seed=seed,
         step=inbox.step,
         turn=inbox.turn,
     )
+    return view, places
 
 
-def _as_rows(found: object, view: View, attack: Attack) -> Tensor:
+def _as_rows(found: object, view: View, attack: Attack) -> tuple[Tensor, ...]:
     """Return what `forge` has returned as one row, or one for each attacker. Raise KnobError if it is neither."""
     import torch
 
     own = view.own
-    shapes = (len(own),), (len(view.attackers), len(own))
+    shapes = (*own.shape,), (len(view.attackers), *own.shape)
     if isinstance(found, torch.Tensor) and found.shape in shapes:
-        return found.to(own).reshape(-1, len(own))
+        return (found.to(own),) if found.dim() == 1 else found.to(own).unbind()
     got = f"shape {tuple(found.shape)}" if isinstance(found, torch.Tensor) else f"a {type(found).__name__}"
     wanted = f"a tensor of shape {shapes[0]}, or {shapes[1]} with a row for each attacker"
     raise KnobError("attack", f"got {got} from {type(attack).__name__}.forge; expected {wanted}")

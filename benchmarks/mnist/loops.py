@@ -1,0 +1,130 @@
+"""The steps of both experiments as a user would write them, in float32 like dsgd's: one node after another."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from copy import deepcopy
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+
+Rule = Callable[[np.ndarray, np.ndarray, np.ndarray], np.ndarray]  # own (d,), messages (k, d), their weights (k,)
+DROPPED = 2
+
+
+def weighted_mean(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    return (1 - weights.sum()) * own + weights @ messages
+
+
+def median(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    return np.median(np.vstack([own, messages]), axis=0)
+
+
+def krum(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    vectors = np.vstack([own, messages])
+    squares = np.array([((vectors - vector) ** 2).sum(axis=1) for vector in vectors])
+    return vectors[np.sort(squares)[:, 1 : len(vectors) - DROPPED - 1].sum(axis=1).argmin()]
+
+
+def clipped_gossip(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    differences = messages - own
+    return own + (weights * 0.3 / np.maximum(np.linalg.norm(differences, axis=1), 0.3)) @ differences
+
+
+def trimmed_neighbours(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    kept = np.sort(messages, axis=0)[DROPPED:-DROPPED]
+    return (own + kept.sum(axis=0)) / (1 + len(kept))
+
+
+def ios(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
+    own_weight = 1 - weights.sum()
+    for _ in range(DROPPED):
+        mean = (own_weight * own + weights @ messages) / (own_weight + weights.sum())
+        farthest = np.linalg.norm(messages - mean, axis=1).argmax()
+        messages, weights = np.delete(messages, farthest, axis=0), np.delete(weights, farthest)
+    return (own_weight * own + weights @ messages) / (own_weight + weights.sum())
+
+
+RULES: dict[str, Rule] = {
+    "weighted mean, no attack": weighted_mean,
+    "weighted mean": weighted_mean,
+    "median": median,
+    "Krum": krum,
+    "clipped gossip": clipped_gossip,
+    "trimmed mean": trimmed_neighbours,
+    "IOS": ios,
+}
+
+
+class SoftmaxLoop:
+    """Wu et al.'s step in NumPy. A row of `params` (n, 7850) has a node's weights (10, 784) and then its biases."""
+
+    def __init__(self, params: np.ndarray, mixing: np.ndarray, attackers: Sequence[int], rule: Rule) -> None:
+        self.params, self.mixing, self.rule, self.steps = params.copy(), mixing.astype(params.dtype), rule, 0
+        self.honest = [node for node in range(len(params)) if node not in attackers]
+        self.neighbours = [np.setdiff1d(np.flatnonzero(row), [node]) for node, row in enumerate(mixing)]
+        self.attacking = [np.isin(neighbours, attackers) for neighbours in self.neighbours]
+
+    def step(self, batch_of: Callable[[int], tuple[np.ndarray, np.ndarray]]) -> None:
+        self.steps += 1
+        lr = 0.9 / self.steps**0.5
+        for node in self.honest:
+            x, y = batch_of(node)
+            w = self.params[node]
+            logits = x @ w[:-10].reshape(10, -1).T + w[-10:]
+            errors = np.exp(logits - logits.max(axis=1, keepdims=True))
+            errors /= errors.sum(axis=1, keepdims=True)
+            errors[np.arange(len(y)), y] -= 1
+            gradient = np.concatenate([(errors.T @ x).ravel(), errors.sum(axis=0)]) / len(y)
+            w -= lr * (gradient + 0.01 * w)
+        sent = self.params.copy()
+        for node in self.honest:
+            neighbours, attacking = self.neighbours[node], self.attacking[node]
+            messages = sent[neighbours]
+            if attacking.any():
+                messages[attacking] = -sent[[node, *neighbours[~attacking]]].mean(axis=0)
+            self.params[node] = self.rule(sent[node], messages, self.mixing[node, neighbours])
+
+
+def torch_weighted_mean(own: Tensor, messages: Tensor) -> Tensor:
+    return own + (messages - own).sum(dim=0) / 11
+
+
+def torch_clipped_gossip(own: Tensor, messages: Tensor) -> Tensor:
+    differences = messages - own
+    return own + (1 / differences.norm(dim=1).clamp(min=1)) @ differences / 11
+
+
+def torch_trimmed_mean(own: Tensor, messages: Tensor) -> Tensor:
+    vectors = torch.cat([own[None], messages])
+    return (vectors.sum(dim=0) - vectors.amax(dim=0) - vectors.amin(dim=0)) / (len(vectors) - 2)
+
+
+TORCH_RULES = {
+    "weighted mean, IID": torch_weighted_mean,
+    "weighted mean": torch_weighted_mean,
+    "clipped gossip": torch_clipped_gossip,
+    "trimmed mean": torch_trimmed_mean,
+}
+
+
+class CnnLoop:
+    """He et al.'s step in PyTorch, with a module and an optimizer for each node."""
+
+    def __init__(self, model: nn.Module, mixing: np.ndarray, rule: Callable[[Tensor, Tensor], Tensor]) -> None:
+        self.models, self.rule = [deepcopy(model) for _ in mixing], rule
+        self.optimizers = [torch.optim.SGD(copy.parameters(), lr=0.01, momentum=0.9) for copy in self.models]
+        self.neighbours = [np.setdiff1d(np.flatnonzero(row), [node]) for node, row in enumerate(mixing)]
+
+    def step(self, batch_of: Callable[[int], tuple[Tensor, Tensor]]) -> None:
+        for node, (model, optimizer) in enumerate(zip(self.models, self.optimizers, strict=True)):
+            x, y = batch_of(node)
+            optimizer.zero_grad()
+            F.cross_entropy(model(x), y).backward()
+            optimizer.step()
+        with torch.no_grad():
+            sent = torch.stack([nn.utils.parameters_to_vector(model.parameters()) for model in self.models])
+            for own, model, neighbours in zip(sent, self.models, self.neighbours, strict=True):
+                nn.utils.vector_to_parameters(self.rule(own, sent[neighbours]), model.parameters())

@@ -1,16 +1,15 @@
-"""A CNN on a dumbbell graph, after He, Karimireddy & Jaggi, arXiv 2202.01545.
+"""A CNN on a dumbbell, after He et al., arXiv 2202.01545, and epfml/byzantine-robust-decentralized-optimizer.
 
-Their code is epfml/byzantine-robust-decentralized-optimizer. It repeats the same 30 mini-batches, so each node here has
-960 examples. Its second `Dropout2d` gets a matrix, on which their PyTorch 1.8 acts as `Dropout`.
-
-Departures: we reshuffle the 960 examples in each epoch; we draw new dropout masks for each node and step, where their
-code restores the generator after each pass; they skip the last 16 test images; the random draws are ours.
+That code repeats 30 mini-batches, and restores its generator after each pass. So a node trains on 960 examples, and
+each keeps one of 32 dropout masks throughout. Departures: we reshuffle these examples, so a count of pixels picks the
+mask, in place of the position in the mini-batch; we also test on the last 16 images; the random draws are ours.
 """
 
 from dataclasses import dataclass
 
 import networkx as nx
 import numpy as np
+import torch
 from torch import nn
 
 import dsgd
@@ -19,16 +18,23 @@ from dsgd.ensemble import Batch
 AVERAGED, CLIQUE = "test_accuracy_mean_model", "test_accuracy_first_clique"
 
 
-def cnn():
-    features = nn.Conv2d(1, 32, 3), nn.ReLU(), nn.Conv2d(32, 64, 3), nn.MaxPool2d(2), nn.Dropout2d(0.25)
-    return nn.Sequential(*features, nn.Flatten(), nn.Linear(9216, 128), nn.ReLU(), nn.Dropout(0.5), nn.Linear(128, 10))
+class Cnn(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.features = nn.Sequential(nn.Conv2d(1, 32, 3), nn.ReLU(), nn.Conv2d(32, 64, 3), nn.MaxPool2d(2))
+        self.hidden, self.head = nn.Linear(9216, 128), nn.Linear(128, 10)
+        self.channel_masks = nn.Buffer(nn.functional.dropout(torch.ones(32, 64, 1, 1), 0.25))
+        self.unit_masks = nn.Buffer(nn.functional.dropout(torch.ones(32, 128), 0.5))
+
+    def forward(self, x):
+        mask = (x > 0).flatten(1).sum(dim=1) % 32
+        channels, units = (self.channel_masks[mask], self.unit_masks[mask]) if self.training else (1, 1)
+        return self.head(self.hidden((self.features(x) * channels).flatten(1)).relu() * units)
 
 
 @dataclass(frozen=True)
 class CliqueShards:
-    """960 random examples per node. With `by_class`, nodes 0 to 9 hold the classes 0 to 4, and the others the rest."""
-
-    by_class: bool
+    by_class: bool  # nodes 0 to 9 hold the classes 0 to 4, and the other nodes the classes 5 to 9
 
     def shards(self, y, n, seed):
         order = np.random.default_rng(seed).permutation(len(y))
@@ -36,27 +42,22 @@ class CliqueShards:
         return tuple(shard for half in halves for shard in np.array_split(half[: 10 * 960], 10))
 
 
-@dataclass(frozen=True)
-class FirstClique:
-    """The test accuracy of the average of nodes 0 to 9."""
-
-    every: int | None = None
+class FirstClique:  # the test accuracy of the average of nodes 0 to 9
+    every = None
 
     def __call__(self, snapshot):
         judged, test = snapshot.judged(), snapshot.test
         average = judged.replicas.like(judged.replicas.matrix[:10].mean(dim=0, keepdim=True))
-        correct = 0
-        for x, y in zip(test.x.split(100), test.y.split(100), strict=True):
-            logits = Batch(judged.network, x, y, shared=True).logits(average)
-            correct += int((logits.argmax(dim=2) == y).sum())
-        return {CLIQUE: correct / len(test.y)}
+        parts = zip(test.x.split(100), test.y.split(100), strict=True)
+        correct = [Batch(judged.network, x, y, shared=True).logits(average).argmax(dim=2) == y for x, y in parts]
+        return {CLIQUE: torch.cat(correct, dim=1).double().mean().item()}
 
 
 graph = nx.disjoint_union(nx.complete_graph(10), nx.complete_graph(10))
 graph.add_edge(0, 19)
 split = dsgd.Run(
     task={"name": "mnist", "download": True, "partition": CliqueShards(by_class=True)},
-    model=cnn,
+    model=Cnn,
     topology=np.eye(20) - nx.laplacian_matrix(graph).toarray() / 11,
     algorithm="adapt_then_combine",
     optimizer={"name": "sgd", "momentum": 0.9},

@@ -1,4 +1,4 @@
-"""The steps of both experiments as a user would write them, in float32 like dsgd's: one node after another."""
+"""The steps of both experiments as a user would write them: one node after another, in dsgd's float32."""
 
 from __future__ import annotations
 
@@ -11,7 +11,13 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 Rule = Callable[[np.ndarray, np.ndarray, np.ndarray], np.ndarray]  # own (d,), messages (k, d), their weights (k,)
-DROPPED = 2
+Batches = Callable[[int], tuple[np.ndarray, np.ndarray]]  # from a node to its inputs and labels
+DROPPED = 2  # f
+
+
+def between_minus_one_and_one(images: np.ndarray) -> np.ndarray:
+    """Return the standardized images of `task=mnist` as vectors with Wu et al.'s scale."""
+    return 2 * (0.3081 * images.reshape(len(images), -1) + 0.1307) - 1
 
 
 def weighted_mean(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
@@ -67,7 +73,7 @@ class SoftmaxLoop:
         self.neighbours = [np.setdiff1d(np.flatnonzero(row), [node]) for node, row in enumerate(mixing)]
         self.attacking = [np.isin(neighbours, attackers) for neighbours in self.neighbours]
 
-    def step(self, batch_of: Callable[[int], tuple[np.ndarray, np.ndarray]]) -> None:
+    def step(self, batch_of: Batches) -> None:
         self.steps += 1
         lr = 0.9 / self.steps**0.5
         for node in self.honest:
@@ -103,7 +109,6 @@ def torch_trimmed_mean(own: Tensor, messages: Tensor) -> Tensor:
 
 
 TORCH_RULES = {
-    "weighted mean, IID": torch_weighted_mean,
     "weighted mean": torch_weighted_mean,
     "clipped gossip": torch_clipped_gossip,
     "trimmed mean": torch_trimmed_mean,
@@ -118,9 +123,9 @@ class CnnLoop:
         self.optimizers = [torch.optim.SGD(copy.parameters(), lr=0.01, momentum=0.9) for copy in self.models]
         self.neighbours = [np.setdiff1d(np.flatnonzero(row), [node]) for node, row in enumerate(mixing)]
 
-    def step(self, batch_of: Callable[[int], tuple[Tensor, Tensor]]) -> None:
+    def step(self, batch_of: Batches) -> None:
         for node, (model, optimizer) in enumerate(zip(self.models, self.optimizers, strict=True)):
-            x, y = batch_of(node)
+            x, y = map(torch.from_numpy, batch_of(node))
             optimizer.zero_grad()
             F.cross_entropy(model(x), y).backward()
             optimizer.step()

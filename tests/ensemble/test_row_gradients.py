@@ -9,6 +9,7 @@ from torch.nn import functional
 from torch.nn.utils.parametrizations import weight_norm
 
 from dsgd.ensemble.kernels import network
+from dsgd.ensemble.kernels.row_gradients import NARROW, product
 from dsgd.ensemble.kernels.vmap import Vmapped
 from dsgd.ensemble.params import Params
 from tests.helpers.fusion import Calls, assert_block_is_plain, classifier
@@ -112,3 +113,13 @@ def test_autograd_gets_no_gradients_of_linear_layers_and_embeddings(monkeypatch)
 def test_a_token_beyond_the_vocabulary_is_an_error(token):
     with pytest.raises(IndexError):
         gradients_on([[[0, 1]], [[token, 3]]])  # the survey passes only the first row
+
+
+@pytest.mark.parametrize("bias", [True, False])
+@pytest.mark.parametrize("examples", [NARROW - 1, NARROW])
+def test_a_narrow_layer_has_the_outputs_of_plain_pytorch_in_their_usual_order(bias, examples):
+    x, w, b = torch.randn(3, examples, 300), torch.randn(3, 10, 300), torch.randn(3, 10) if bias else None
+    outputs = product(x, w, b)
+    expected = [functional.linear(x[i], w[i], b[i] if bias else None) for i in range(3)]
+    torch.testing.assert_close(outputs, torch.stack(expected), rtol=0, atol=1e-4)
+    assert outputs.is_contiguous()

@@ -37,14 +37,13 @@ class TrimmedNeighbours:  # unlike `trimmed_mean`, it never trims the node's own
 
 class IterativeOutlierScissor:  # F times, drop the neighbour that is farthest from the weighted mean
     def combine(self, own, heard, weights):
-        own_weight = 1 - weights.sum(dim=0)
-        for dropped in range(F + 1):
-            total = own_weight[:, None] * own + torch.einsum("kr,krd->rd", weights, heard)
-            mean = total / (own_weight + weights.sum(dim=0))[:, None]
-            if dropped == F:
-                return mean
-            distances = (heard - mean).square_().sum(dim=2).where(weights > 0, -1)
-            weights = weights.scatter(0, distances.argmax(dim=0, keepdim=True), 0)
+        vectors = torch.cat([own[None], heard])
+        weights = torch.cat([1 - weights.sum(dim=0, keepdim=True), weights])
+        for _ in range(F):
+            mean = torch.einsum("kr,krd->rd", weights / weights.sum(dim=0), vectors)
+            distances = (heard - mean).square_().sum(dim=2).where(weights[1:] > 0, -1)
+            weights[1:].scatter_(0, distances.argmax(dim=0, keepdim=True), 0)
+        return torch.einsum("kr,krd->rd", weights / weights.sum(dim=0), vectors)
 
 
 graph = nx.complete_graph(12)

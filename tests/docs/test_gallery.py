@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from benchmarks import convex
+from benchmarks.mnist import accuracy
 from tests.helpers.readme import README, ROOT
 from tests.language.test_runs import TEXT, stand_in
 
@@ -34,10 +35,10 @@ def compared_numbers(entry):
 
 
 def test_every_script_is_short_and_has_its_picture():
-    assert len(SCRIPTS) == REPEATED.count("\n### ") == 6
+    assert len(SCRIPTS) == REPEATED.count("\n### ") == 8
     for script in SCRIPTS:
         assert f"/gallery/{script.stem}.png)" in entry_of(script.name)
-        assert len(script.read_text("utf-8").splitlines()) <= 25
+        assert len(script.read_text("utf-8").splitlines()) <= (80 if script.parent.name == "mnist" else 25)
 
 
 def test_every_protocol_is_listed_as_not_run():
@@ -52,6 +53,18 @@ def test_a_convex_entry_has_the_time_and_numbers_of_the_benchmarks(number, name)
     entry = entry_of(f"{name}.py")
     assert f"{name}.py), {seconds} s" in entry
     assert set(compared_numbers(entry)) <= set(measured)
+
+
+def test_the_entries_on_mnist_have_the_references_and_verdicts_of_the_benchmark():
+    cliques = {
+        f"{name}: {model}": reference
+        for name, references in accuracy.DUMBBELL.items()
+        for model, reference in zip(accuracy.MODELS, references, strict=True)
+    }
+    for script, references, digits in ("robust_aggregation.py", accuracy.ROBUST, 2), ("dumbbell.py", cliques, 1):
+        rows = re.findall(r"^\| .* \|$", entry_of(script), re.M)[2:]
+        for row, (name, reference) in zip(rows, references.items(), strict=True):
+            assert row == accuracy.row(name, reference, float(row.split(" | ")[3]) / 100, digits)
 
 
 def test_readme_has_the_cost_of_a_short_convex_run():

@@ -22,7 +22,7 @@ ROBUST: dict[str, Reference] = {
     "median": (74.55, 3),
     "Krum": (10.10, 1),
     "clipped gossip": (48.99, 5),
-    "trimmed mean": (72.02, 3),
+    "trimmed neighbours": (72.02, 3),
     "IOS": (91.66, 0.3),
 }
 DUMBBELL: dict[str, tuple[Reference, Reference]] = {  # of the averaged model, and of the first clique's average

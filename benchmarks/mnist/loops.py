@@ -1,4 +1,4 @@
-"""The steps of both experiments as a user would write them: one node after another, in dsgd's float32."""
+"""The steps of both experiments as a user would write them, in dsgd's float32."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def weighted_mean(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) ->
 
 
 def median(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
-    return np.median(np.vstack([own, messages]), axis=0)
+    return np.sort(np.vstack([own, messages]), axis=0)[len(messages) // 2]  # of an odd count; np.median is slower
 
 
 def krum(own: np.ndarray, messages: np.ndarray, weights: np.ndarray) -> np.ndarray:
@@ -59,7 +59,7 @@ RULES: dict[str, Rule] = {
     "median": median,
     "Krum": krum,
     "clipped gossip": clipped_gossip,
-    "trimmed mean": trimmed_neighbours,
+    "trimmed neighbours": trimmed_neighbours,
     "IOS": ios,
 }
 
@@ -94,18 +94,20 @@ class SoftmaxLoop:
             self.params[node] = self.rule(sent[node], messages, self.mixing[node, neighbours])
 
 
-def torch_weighted_mean(own: Tensor, messages: Tensor) -> Tensor:
-    return own + (messages - own).sum(dim=0) / 11
+def torch_weighted_mean(sent: Tensor, mixing: Tensor) -> Tensor:
+    return mixing @ sent
 
 
-def torch_clipped_gossip(own: Tensor, messages: Tensor) -> Tensor:
-    differences = messages - own
-    return own + (1 / differences.norm(dim=1).clamp(min=1)) @ differences / 11
+def torch_clipped_gossip(sent: Tensor, mixing: Tensor) -> Tensor:
+    products = sent @ sent.T
+    squares = products.diag()[:, None] + products.diag() - 2 * products
+    clipped = mixing / squares.clamp(min=1).sqrt()
+    return (clipped + torch.diag(1 - clipped.sum(dim=1))) @ sent
 
 
-def torch_trimmed_mean(own: Tensor, messages: Tensor) -> Tensor:
-    vectors = torch.cat([own[None], messages])
-    return (vectors.sum(dim=0) - vectors.amax(dim=0) - vectors.amin(dim=0)) / (len(vectors) - 2)
+def torch_trimmed_mean(sent: Tensor, mixing: Tensor) -> Tensor:
+    neighbourhoods = (sent[row.nonzero().flatten()] for row in mixing)
+    return torch.stack([(x.sum(dim=0) - x.amax(dim=0) - x.amin(dim=0)) / (len(x) - 2) for x in neighbourhoods])
 
 
 TORCH_RULES = {
@@ -121,7 +123,7 @@ class CnnLoop:
     def __init__(self, model: nn.Module, mixing: np.ndarray, rule: Callable[[Tensor, Tensor], Tensor]) -> None:
         self.models, self.rule = [deepcopy(model) for _ in mixing], rule
         self.optimizers = [torch.optim.SGD(copy.parameters(), lr=0.01, momentum=0.9) for copy in self.models]
-        self.neighbours = [np.setdiff1d(np.flatnonzero(row), [node]) for node, row in enumerate(mixing)]
+        self.mixing = torch.tensor(mixing).to(next(model.parameters()))
 
     def step(self, batch_of: Batches) -> None:
         for node, (model, optimizer) in enumerate(zip(self.models, self.optimizers, strict=True)):
@@ -131,5 +133,5 @@ class CnnLoop:
             optimizer.step()
         with torch.no_grad():
             sent = torch.stack([nn.utils.parameters_to_vector(model.parameters()) for model in self.models])
-            for own, model, neighbours in zip(sent, self.models, self.neighbours, strict=True):
-                nn.utils.vector_to_parameters(self.rule(own, sent[neighbours]), model.parameters())
+            for model, mixed in zip(self.models, self.rule(sent, self.mixing), strict=True):
+                nn.utils.vector_to_parameters(mixed, model.parameters())

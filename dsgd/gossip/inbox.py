@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -55,13 +54,8 @@ class Inbox:
 
     def vector(self, place: int) -> Tensor:
         """Return a view (d,) of the vector at a place."""
-        return self._views[place]
-
-    @cached_property
-    def _views(self) -> tuple[Tensor, ...]:
-        """Return all vectors by place. One `unbind` takes less time than indexing for each message."""
-        views = self.pool.unbind()
-        return views if self.forged is None else views + self.forged.unbind()
+        held = self.pool.shape[0]  # `len` takes as long as the view
+        return self.pool[place] if place < held or self.forged is None else self.forged[place - held]
 
     def vectors(self, places: np.ndarray, columns: slice = slice(None)) -> Tensor:
         """Return a copy (*places.shape, columns) of the vectors at some places."""

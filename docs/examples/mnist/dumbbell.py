@@ -1,8 +1,8 @@
 """A CNN on a dumbbell, after He et al., arXiv 2202.01545, and epfml/byzantine-robust-decentralized-optimizer.
 
-That code repeats 30 mini-batches, and restores its generator after each pass. So a node trains on 960 examples, and
-each keeps one of 32 dropout masks throughout. Departures: we reshuffle these examples, so a count of pixels picks the
-mask, in place of the position in the mini-batch; we also test on the last 16 images; the random draws are ours.
+In their runs a node repeats 30 mini-batches, and the 32 dropout masks of a mini-batch never change. So a node here has
+960 examples, each with a fixed mask. Departures: we reshuffle the examples, so their number of inked pixels picks the
+mask, not their position in the mini-batch; their test set lacks the last 16 images; the random draws are ours.
 """
 
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """Robust aggregation with one class per node, after Wu, Chen & Ling, arXiv 2206.04568, and their code Zhaoxian-Wu/IOS.
 
 Departures: f is 2 at every node, where theirs is the true number of attackers (1 at nodes 1 and 3); mini-batches come
-from reshuffled epochs, not from random positions; float32 in place of float64; the random draws are ours.
+from reshuffled epochs, where theirs are 32 consecutive examples; float32 in place of float64; the draws are ours.
 """
 
 import networkx as nx
@@ -24,7 +24,7 @@ class SoftmaxRegression(torch.nn.Linear):
         return super().forward(x.flatten(1).mul(2 * 0.3081).add_(2 * 0.1307 - 1))
 
 
-class OneClassPerNode:  # attackers get a copy of class 0, from which nobody learns
+class OneClassPerNode:  # a custom partition must serve the attackers too, although nobody learns from them
     def shards(self, y, n, seed):
         labels = range(10) if n == 10 else [0, 1, 2, 3, 4, 5, 6, 0, 7, 0, 8, 9]
         return tuple(np.flatnonzero(y == label) for label in labels)
@@ -32,7 +32,8 @@ class OneClassPerNode:  # attackers get a copy of class 0, from which nobody lea
 
 class TrimmedNeighbours:  # unlike `trimmed_mean`, it never trims the node's own value
     def combine(self, own, heard, weights):
-        return TrimmedMean(F).combine(heard[0], heard[1:], weights).lerp(own, 1 / (1 + len(heard) - 2 * F))
+        middle = TrimmedMean(F).combine(heard[0], heard[1:], weights)  # over the neighbours alone
+        return middle.lerp(own, 1 / (1 + len(heard) - 2 * F))  # the own value counts like each one that is kept
 
 
 class IterativeOutlierScissor:  # F times, drop the neighbour that is farthest from the weighted mean
@@ -51,11 +52,11 @@ graph.remove_edges_from((node, node + 6) for node in range(6))
 honest = dsgd.Run(
     task={"name": "mnist", "download": True, "partition": OneClassPerNode()},
     model=SoftmaxRegression,
-    starts="own",
+    starts="own",  # each node draws its initial weights
     topology={"graph": nx.restricted_view(graph, ATTACKERS, []).copy(), "weights": "metropolis_hastings"},
     algorithm="adapt_then_combine",
     optimizer={"name": "sgd", "weight_decay": 0.01},
-    lr=0.9,
+    lr=0.9,  # divided by √(step + 1)
     learning_rate=lambda optimizer: torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: (step + 1) ** -0.5),
     batch_size=32,
     steps=50_000,
@@ -68,7 +69,7 @@ RUNS = {
     "median": attacked.with_settings(aggregation="median"),
     "Krum": attacked.with_settings(aggregation={"name": "krum", "attackers": F}),
     "clipped gossip": attacked.with_settings(aggregation={"name": "clipped_gossip", "radius": 0.3}),
-    "trimmed mean": attacked.with_settings(aggregation=TrimmedNeighbours()),
+    "trimmed neighbours": attacked.with_settings(aggregation=TrimmedNeighbours()),
     "IOS": attacked.with_settings(aggregation=IterativeOutlierScissor()),
 }
 

@@ -29,7 +29,7 @@ from dsgd.gossip.inbox import Inbox
 if TYPE_CHECKING:
     from torch import Tensor
 
-LONG_ROW = 2**12  # numbers; for shorter vectors, a call for each message takes longer than a copy of all
+LONG_ROW = 7000  # numbers; for shorter vectors on sparse graphs, a call for each message costs more than a copy of all
 COLUMNS = 2**9  # at a time, so that a neighbourhood stays in the first cache while it is compared
 STRIPE = 2**12  # columns that all rows take in turn, so that a vector comes from memory once
 

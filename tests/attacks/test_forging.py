@@ -15,6 +15,7 @@ from dsgd.gossip.links import Lossy, Table
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp
 from dsgd.training.engine.simulation import Simulation
+from tests.helpers.planted_gossip import gossip_of
 from tests.helpers.quadratics import quadratic
 from tests.helpers.worlds import CPU
 
@@ -179,3 +180,17 @@ def test_refusals(small, settings, key, words):
 def test_an_attack_without_attackers_is_no_attack(small):
     run = small(steps=3, algorithm="gradient_tracking", twins=["centralized"], fair_twins=True)
     assert dsgd.train(replace(run, attack=SignFlip(0))).history == dsgd.train(run).history
+
+
+def test_an_attack_may_return_the_same_buffer_to_every_receiver():
+    buffer = torch.empty(4, dtype=torch.float64)
+
+    @dataclass(frozen=True)
+    class Buffered:
+        attackers: tuple = (0,)
+
+        def forge(self, view):
+            return torch.neg(view.mean, out=buffer)
+
+    expected = gossip_of(WAVES.shape, "weighted_mean", "ring", attack=SignFlip((0,)))(WAVES)
+    assert (gossip_of(WAVES.shape, "weighted_mean", "ring", attack=Buffered())(WAVES) == expected).all()

@@ -78,7 +78,8 @@ def _as_rows(found: object, view: View, attack: Attack) -> tuple[Tensor, ...]:
     own = view.own
     shapes = (*own.shape,), (len(view.attackers), *own.shape)
     if isinstance(found, torch.Tensor) and found.shape in shapes:
-        return (found.to(own),) if found.dim() == 1 else found.to(own).unbind()
+        found = found.to(own, copy=True)  # the attack may reuse its tensor for the next receiver
+        return (found,) if found.dim() == 1 else found.unbind()
     got = f"shape {tuple(found.shape)}" if isinstance(found, torch.Tensor) else f"a {type(found).__name__}"
     wanted = f"a tensor of shape {shapes[0]}, or {shapes[1]} with a row for each attacker"
     raise KnobError("attack", f"got {got} from {type(attack).__name__}.forge; expected {wanted}")

@@ -20,7 +20,7 @@ from dsgd.reports.column_blocks import Block, blocks
 from dsgd.reports.figures import check_inert
 from dsgd.reports.formatting import Cell as Cell
 from dsgd.reports.formatting import number as number
-from dsgd.reports.formatting import symbols, written
+from dsgd.reports.formatting import plain, symbols, written
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -135,3 +135,8 @@ def typeset(text: str, names: bool = False) -> Markup:
 def paragraphs(text: str) -> list[str]:
     """Split a text at blank lines."""
     return [part for part in re.split(r"\s*\n\s*\n\s*", text.strip()) if part]
+
+
+def prose(text: str) -> str:
+    """Format `text` for Markdown, with typographic symbols."""
+    return plain(symbols(text))

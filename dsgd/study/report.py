@@ -10,8 +10,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from dsgd.reports.figures import FOLDER, file_names
-from dsgd.reports.formatting import duration, plain, symbols, without_controls, written
-from dsgd.reports.pages import Cell, inline, number, template
+from dsgd.reports.formatting import duration, plain, without_controls, written
+from dsgd.reports.pages import Cell, inline, number, prose, template
 from dsgd.reports.pages import Table as Table
 from dsgd.reports.pages import paragraphs as paragraphs
 from dsgd.statistics import LEVEL, UNAVAILABLE_LIMIT
@@ -201,11 +201,6 @@ def strip(claim: Mapping[str, Any]) -> dict[str, float]:
     ends = {"dot": dot, "lo": dot, "hi": dot, "low": left, "high": left + width}
     placed = {name: ends[name] if value is None else value for name, value in marks.items()}
     return {name: round(STRIP_WIDTH * (value - left) / width, 2) for name, value in placed.items()}
-
-
-def prose(text: str) -> str:
-    """Format `text` for Markdown, with typographic symbols."""
-    return plain(symbols(text))
 
 
 def _look(summary: Summary) -> str:

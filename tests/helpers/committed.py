@@ -6,7 +6,7 @@ from dataclasses import fields, is_dataclass
 from itertools import product
 
 from dsgd.reports.formatting import plain
-from dsgd.study.report import paragraphs, prose
+from dsgd.reports.pages import paragraphs, prose
 
 RUNS = "runs.jsonl"  # of a study that takes hours
 REPORT, SUMMARY, LINK = "report.md", "summary.json", re.compile(r"!\[.*\]\((.*)\)")

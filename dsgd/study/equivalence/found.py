@@ -13,7 +13,7 @@ from dsgd.errors import KnobError, bad_value
 from dsgd.reports.display import element, next_html
 from dsgd.reports.figures import Figure
 from dsgd.reports.formatting import plain, without_controls
-from dsgd.reports.pages import Table, inline, template
+from dsgd.reports.pages import Table, inline, prose, template
 from dsgd.reports.paper import ENDINGS, check_ending, drawn
 from dsgd.reports.paper_table import PaperTable
 from dsgd.statistics import Interval
@@ -33,7 +33,6 @@ from dsgd.study.equivalence.plan import Total
 from dsgd.study.equivalence.screen import screen_of
 from dsgd.study.equivalence.tables import common_name, lines_of_table, models_table, quantities_of, settings_table
 from dsgd.study.equivalence.trends import trends_of
-from dsgd.study.report import prose
 
 if TYPE_CHECKING:
     import pandas as pd  # type: ignore[import-untyped]  # its types are another package

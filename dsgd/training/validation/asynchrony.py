@@ -13,29 +13,29 @@ from dsgd.gossip.strategies import Adaptive, Once, Partial
 from dsgd.gradients import WeightDiversity
 from dsgd.training import modifiers
 from dsgd.training.modifiers.modifier import Keeps, needs_synchrony
-from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
 from dsgd.training.settings.rounds import has_pauses
+from dsgd.training.spec import RunSpec
 from topologies import Mean
 from topologies.schedules import STEPS_CHECKED, gossips
 
 ROUNDING = 1e-12
 
 
-def _first_matrices(run: Run) -> Iterator[csr_array]:
+def _first_matrices(run: RunSpec) -> Iterator[csr_array]:
     """Yield the run's first mixing matrices, except for the exact mean."""
     schedule = gossips(run.topology, 0)[1]
     matrices = (schedule(step) for step in range(min(schedule.period or STEPS_CHECKED, STEPS_CHECKED)))
     return (w.sparse() for w in matrices if not isinstance(w, Mean))
 
 
-def _is_directed(run: Run) -> bool:
+def _is_directed(run: RunSpec) -> bool:
     edges = (w.astype(bool) for w in _first_matrices(run))
     return any((one.astype(int) - one.T).count_nonzero() for one in edges)
 
 
 # A setting that is no modifier, whether the run has it, what it is, why it cannot work, and what can.
-Refusal = tuple[str, Callable[[Run], object], str, str, str]
+Refusal = tuple[str, Callable[[RunSpec], object], str, str, str]
 
 REFUSED: tuple[Refusal, ...] = (
     ("twins", lambda run: run.twins, "twins", "whose replicas take no common step", "a second run in their place"),
@@ -77,7 +77,7 @@ WITH_STALENESS: tuple[Refusal, ...] = (
 )
 
 
-def _why_synchronous(run: Run) -> str:
+def _why_synchronous(run: RunSpec) -> str:
     """Return the reason why the run's algorithm cannot use stale messages; empty if it can."""
     traits = run.algorithm_traits
     needs = traits.needs
@@ -92,7 +92,7 @@ def _why_synchronous(run: Run) -> str:
     return ""
 
 
-def check_asynchrony(run: Run) -> None:
+def check_asynchrony(run: RunSpec) -> None:
     """Raise KnobError for the first setting with which an asynchronous run cannot work."""
     if not run.steps_by_events:
         return
@@ -105,7 +105,7 @@ def check_asynchrony(run: Run) -> None:
             raise KnobError(knob, needs_synchrony(got, why, expected)(run))
 
 
-def _check_staleness(run: Run) -> None:
+def _check_staleness(run: RunSpec) -> None:
     if why := _why_synchronous(run):
         wanted = "no max_staleness, or an algorithm that only mixes, such as consensus or adapt_then_combine"
         raise KnobError("max_staleness", f"got a limit with {name_of(run.scheme)}, {why}; expected {wanted}")
@@ -118,7 +118,7 @@ def _check_staleness(run: Run) -> None:
         )
 
 
-def _check_pairs(run: Run) -> None:
+def _check_pairs(run: RunSpec) -> None:
     if type(run.scheme) is not AdPsgd:
         got = f"got {type(run.scheme).__name__}, a subclass of ad_psgd, whose events carry no other memory or message"
         raise KnobError("algorithm", f"{got}; expected ad_psgd itself, with a custom gradient method or optimizer")

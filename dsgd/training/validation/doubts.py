@@ -13,10 +13,10 @@ from dsgd.errors import InputError
 from dsgd.training.task import counting_rows, data_sources
 
 if TYPE_CHECKING:
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 
-def refuse_doubts(run: Run) -> None:
+def refuse_doubts(run: RunSpec) -> None:
     """Raise InputError if the reader of one of a run's data sets has doubts."""
     for source in data_sources(run):
         if doubts := source.load().description.doubts:

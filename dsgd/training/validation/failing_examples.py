@@ -23,7 +23,7 @@ from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import ignoring_errors
 from dsgd.introspection.user_frames import is_of_pass, mark_example, trace_of
 from dsgd.training.node_names import node_label, owner_order
-from dsgd.training.run import Run
+from dsgd.training.spec import RunSpec
 from dsgd.training.validation.fit import SMALL, sampler_of
 from dsgd.training.validation.module_check import trial_network
 from dsgd.training.validation.weightless import weightless
@@ -37,7 +37,7 @@ MOST_SECONDS = 10
 
 
 @contextmanager
-def finding_example(run: Run) -> Iterator[None]:
+def finding_example(run: RunSpec) -> Iterator[None]:
     """Mark an error of the block with an example that fails at the same line, while others pass."""
     try:
         yield
@@ -63,7 +63,7 @@ def failing_alone(indices: np.ndarray, fails: Callable[[np.ndarray], bool]) -> I
     yield from failing_alone(indices[half:], fails)
 
 
-def _search(run: Run, error: Exception) -> str:
+def _search(run: RunSpec, error: Exception) -> str:
     """Pass the data through the initial model, and return a sentence on the first example that fails; else ""."""
     outline = weightless(run)
     if why_watched(outline, run.loss) or sum(leaf.numel() for leaf in outline.parameters()) > SMALL:
@@ -122,7 +122,7 @@ def _first_failing(count: int, failure: Callable[[np.ndarray], object], place: o
     return None
 
 
-def _name_example(run: Run, data: DataSet, split: Examples, name: str, index: int) -> str:
+def _name_example(run: RunSpec, data: DataSet, split: Examples, name: str, index: int) -> str:
     """Name an example by its node, and a training example also by its index in the user's data."""
     if split is data.train:
         example = f"Training example {source_rows(run.task.data)[index]}"

@@ -3,18 +3,18 @@
 from collections.abc import Collection
 
 from dsgd.errors import ConfigError
-from dsgd.training.run import Run
 from dsgd.training.settings.length import COPIED
+from dsgd.training.spec import RunSpec
 
 GRAPH_KEYS = {"topology", "topology.graph", "topology.graph.name", "topology.schedule", "topology.schedule.name"}
 
 
-def has_default_n(run: Run) -> bool:
+def has_default_n(run: RunSpec) -> bool:
     """Return True if neither the user nor the graph has given the run's number of nodes."""
     return "n" in vars(run).get(COPIED, ())
 
 
-def check_graph_sizes(runs: Collection[Run], swept: Collection[str]) -> None:
+def check_graph_sizes(runs: Collection[RunSpec], swept: Collection[str]) -> None:
     """Raise ConfigError if a sweep over graphs has a default size beside another size."""
     if GRAPH_KEYS.isdisjoint(swept):
         return

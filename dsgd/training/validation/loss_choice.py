@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from dsgd.data import DataSet
     from dsgd.ensemble.kernels.arguments import Call
     from dsgd.ensemble.modules.real import RealModule
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 WORDS = {
     "logits": "logits",
@@ -45,7 +45,7 @@ WORDS = {
 }
 
 
-def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> Loss:
+def chosen_loss(run: RunSpec, data: DataSet, module: nn.Module, real: RealModule | None) -> Loss:
     """Return the loss that the run trains on. The first call with a `real` module decides, once per run."""
     checks = run.checks
     if data.criterion == "output":
@@ -60,7 +60,7 @@ def chosen_loss(run: Run, data: DataSet, module: nn.Module, real: RealModule | N
     return OfModel() if checks.loss and checks.loss.takes_own else loss
 
 
-def _outputs_of(run: Run, data: DataSet) -> ModelOutputs:
+def _outputs_of(run: RunSpec, data: DataSet) -> ModelOutputs:
     """Return what a trial has found of a user's module. dsgd's models return logits."""
     has_one_output = type(run.model) is Linear and run.model.outputs == 1
     if not has_one_output or data.outputs == 1:
@@ -71,7 +71,7 @@ def _outputs_of(run: Run, data: DataSet) -> ModelOutputs:
     return ModelOutputs(single=True)
 
 
-def fitting_loss(run: Run, data: DataSet) -> Loss:
+def fitting_loss(run: RunSpec, data: DataSet) -> Loss:
     """Return the run's loss for the outputs that its trial has found; before a trial, for logits."""
     outputs = _outputs_of(run, data)
     loss = run.loss
@@ -88,7 +88,7 @@ def fitting_loss(run: Run, data: DataSet) -> Loss:
     return per_example(loss, data, outputs, run.plain)
 
 
-def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:
+def activation_of(run: RunSpec, data: DataSet, loss: Loss) -> Activation:
     """Return the model's last activation, if dsgd has to undo it to get logits for this loss."""
     if not isinstance(loss, CrossEntropy | BinaryCrossEntropy) or loss.outputs == "logits":
         return ""
@@ -98,7 +98,7 @@ def activation_of(run: Run, data: DataSet, loss: Loss) -> Activation:
     return "sigmoid" if loss.outputs == "probabilities" else "log_sigmoid"
 
 
-def call_for(run: Run, data: DataSet, module: nn.Module, loss: Loss) -> Call:
+def call_for(run: RunSpec, data: DataSet, module: nn.Module, loss: Loss) -> Call:
     """Return the way to call the module, so that its outputs reach the chosen loss in the form that it takes."""
     outputs, found = _outputs_of(run, data), run.checks.loss
     if found and found.takes_own and not found.only_own:
@@ -108,7 +108,7 @@ def call_for(run: Run, data: DataSet, module: nn.Module, loss: Loss) -> Call:
     return replace(call, tokens=call.tokens or outputs.tokens, item=outputs.item, layout=layout)
 
 
-def doubt_of_loss(run: Run, data: DataSet, loss: Loss) -> KnobError | None:
+def doubt_of_loss(run: RunSpec, data: DataSet, loss: Loss) -> KnobError | None:
     """Return the refusal of a chosen loss that would not train or evaluate what the user wrote; else None."""
     from torch import nn
 
@@ -130,7 +130,7 @@ def doubt_of_loss(run: Run, data: DataSet, loss: Loss) -> KnobError | None:
     return None
 
 
-def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
+def check_outputs_fit(run: RunSpec, data: DataSet, loss: Loss) -> None:
     """Warn if the chosen loss takes other outputs than the model returns. Raise KnobError if it cannot be computed."""
     outputs = _outputs_of(run, data)
     if isinstance(loss, CrossEntropy | BinaryCrossEntropy) and loss.outputs not in ("logits", outputs.kind):
@@ -151,7 +151,7 @@ def check_outputs_fit(run: Run, data: DataSet, loss: Loss) -> None:
         _warn(f"loss: got a loss of {WORDS[taken[0]]}, but the model returns {WORDS[outputs.kind]}; say loss={name!r}")
 
 
-def _entropy_name(run: Run, data: DataSet) -> str:
+def _entropy_name(run: RunSpec, data: DataSet) -> str:
     return "binary_cross_entropy" if _outputs_of(run, data).single or data.targets == "numbers" else "cross_entropy"
 
 

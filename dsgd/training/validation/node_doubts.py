@@ -14,12 +14,12 @@ from topologies.networks import network_doubts
 from topologies.node_names import graph_doubts, index_or_name
 
 if TYPE_CHECKING:
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 NODE_LISTS = ("stragglers", "attackers", "absent_in", "present_in")  # parameters that list some nodes
 
 
-def refuse_node_doubts(run: Run) -> None:
+def refuse_node_doubts(run: RunSpec) -> None:
     """Raise InputError for the first doubt about a run's graph, clients, network or lists of nodes."""
     doubts = [*graph_doubts(run.topology), *client_doubts(run), *listed_rows_doubts(run)]
     doubts += network_doubts(run.network, run.n)
@@ -29,7 +29,7 @@ def refuse_node_doubts(run: Run) -> None:
         raise InputError(doubts[0])
 
 
-def _index_doubts(run: Run) -> list[str]:
+def _index_doubts(run: RunSpec) -> list[str]:
     """Return a doubt for each list of nodes whose numbers are indices, and also the names of other nodes."""
     links = run.links.parts if isinstance(run.links, Together) else (run.links,)
     parts = [("network", run.network), ("attack", run.attack), *(("links", part) for part in links)]

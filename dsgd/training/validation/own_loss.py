@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from dsgd.ensemble.kernels import Criterion, Network
     from dsgd.ensemble.kernels.arguments import Call
     from dsgd.ensemble.kernels.trial import Examples
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 MOST_CLASSES = 31  # of which an example is tried, in ten passes
 MISSING = "is missing although it uses its labels: return one scalar, in training and in evaluation mode"
@@ -41,19 +41,19 @@ PARTIAL = "leaves out some parameters, as a further term does: return the whole 
 READ_OUTPUTS = (ClassAccuracy, Drift, GaussNewton, Uncertainty)  # metrics for which a loss is not enough
 
 
-def parts_reading_outputs(run: Run) -> list[object]:
+def parts_reading_outputs(run: RunSpec) -> list[object]:
     """List the run's gradient methods and metrics that do not work with a model's own loss."""
     methods = [method for method in (run.gradient, *run.twins) if declared(GradientTraits, method).classifies]
     return [*methods, *(metric for metric in run.metrics if isinstance(metric, READ_OUTPUTS))]
 
 
-def may_have_own_loss(run: Run, module: nn.Module) -> bool:
+def may_have_own_loss(run: RunSpec, module: nn.Module) -> bool:
     """Return True if the run names no loss, and the module's `forward` takes `labels` or `targets`."""
     return isinstance(run.loss, OfTask) and label_parameter(module) is not None
 
 
 def compare_losses(
-    run: Run, data: DataSet, module: nn.Module, real: RealModule, criterion: str | Criterion, call: Call
+    run: RunSpec, data: DataSet, module: nn.Module, real: RealModule, criterion: str | Criterion, call: Call
 ) -> LossComparison:
     """Take the module's loss, unless it is unfit, or the user has named one, or the task's is the same and faster.
 
@@ -83,7 +83,9 @@ def compare_losses(
     return _choose(run, data, network, own, batches, outputs)
 
 
-def _failure(run: Run, data: DataSet, network: Network, batch: Examples, error: KnobError, has_outputs: bool) -> str:
+def _failure(
+    run: RunSpec, data: DataSet, network: Network, batch: Examples, error: KnobError, has_outputs: bool
+) -> str:
     """Say why a module gave no loss; nothing if the run may go on without it."""
     if not isinstance(run.loss, OfTask) or (has_outputs and data.targets == "soft"):
         return ""
@@ -93,7 +95,7 @@ def _failure(run: Run, data: DataSet, network: Network, batch: Examples, error: 
 
 
 def _choose(
-    run: Run, data: DataSet, network: Network, own: ModelLoss, batches: list[Examples], outputs: Tensor
+    run: RunSpec, data: DataSet, network: Network, own: ModelLoss, batches: list[Examples], outputs: Tensor
 ) -> LossComparison:
     """Choose for a module that returns a scalar for its labels, and `outputs` for the first batch without them."""
     module, unnamed = network.module, isinstance(run.loss, OfTask)
@@ -133,7 +135,7 @@ def _is_input(module: nn.Module, call: Call) -> bool:
     return label_parameter(module) in (*names, *by_position)
 
 
-def _uses_labels(run: Run, data: DataSet, network: Network, x: Tensor, y: Tensor) -> bool:
+def _uses_labels(run: RunSpec, data: DataSet, network: Network, x: Tensor, y: Tensor) -> bool:
     """Return True if labels change what the module returns in training mode, as a margin or a loss does."""
     import torch
 

@@ -20,7 +20,7 @@ from dsgd.ensemble.rng import stream_key
 from dsgd.models.model import Model, is_users
 from dsgd.models.own import Own, sharing
 from dsgd.training.recipe.pretraining import Scratch
-from dsgd.training.run import Run
+from dsgd.training.spec import RunSpec
 from dsgd.training.task import module_for
 from dsgd.training.validation.fit import SMALL
 
@@ -55,7 +55,7 @@ class _Watched:
         return module
 
 
-def build_and_compare(run: Run, data: DataSet, start: Scratch) -> nn.Module:
+def build_and_compare(run: RunSpec, data: DataSet, start: Scratch) -> nn.Module:
     """Return the run's initial module. Warn if another seed gives another architecture, or the same random weights."""
     is_instance = isinstance(run.model, Own) and run.model.module is not None
     if is_instance or not is_users(run.model):
@@ -78,7 +78,7 @@ def build_and_compare(run: Run, data: DataSet, start: Scratch) -> nn.Module:
     return module
 
 
-def _expected_to_differ(run: Run, start: Scratch) -> str | None:
+def _expected_to_differ(run: RunSpec, start: Scratch) -> str | None:
     """Name the models that the user expects to have different initial weights, if there are any."""
     if run.starts != "same":
         return f"all replicas, despite starts={run.starts},"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import fields, is_dataclass
 
-from dsgd.training.run import Run
 from dsgd.training.settings.registry import name_of
+from dsgd.training.spec import RunSpec
 from topologies.schedules import gossips
 
 
-def same_graphs_lines(runs: Iterable[Run]) -> list[str]:
+def same_graphs_lines(runs: Iterable[RunSpec]) -> list[str]:
     """Return a line to print if runs of several seeds share the seed of a random schedule; else none."""
     seeds: dict[type, set[tuple[int, str]]] = {}
     for run in runs:

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
     from dsgd.data import DataSet, DataSource
     from dsgd.ensemble.modules.real import RealModule
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 # The ends of the names of Hugging Face's classes. XLM, FlauBERT and XLNet are no causal models, despite their names.
 CAUSAL, NOT_CAUSAL = ("ForCausalLM", "LMHeadModel"), ("WithLMHeadModel", "XLNetLMHeadModel")
 
 
-def check_unasked_shift(run: Run, data: DataSet, module: nn.Module, real: RealModule | None, dry: bool) -> None:
+def check_unasked_shift(run: RunSpec, data: DataSet, module: nn.Module, real: RealModule | None, dry: bool) -> None:
     """Raise KnobError if the labels came as the input tokens, and it is unknown which token the model should learn."""
     # The data of a metric or of pre-training follow a task that is shifted on request.
     sources = [run.task.data] if data.shifted else data_sources(run)
@@ -72,7 +72,7 @@ def has_causal_head(module: nn.Module) -> bool:
     return any(name.endswith(CAUSAL) and not name.endswith(NOT_CAUSAL) for name in names)
 
 
-def _shifts_labels(run: Run, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
+def _shifts_labels(run: RunSpec, data: DataSet, module: nn.Module, real: RealModule | None) -> bool:
     """True if the module takes `labels`, and its own loss shifts them, as Hugging Face's does."""
     if label_parameter(module) != LABELS:
         return False

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from dsgd.data import DataSet, Examples
     from dsgd.ensemble.kernels import Network
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 LOOKED_AT = 256  # training examples, among which the longest and the shortest are taken
 SAME, SAME_IN_16_BITS = 1e-4, 1e-2  # relative gaps that rounding explains
@@ -35,7 +35,7 @@ NOISE = 0.1  # the standard deviation by which `nearby` moves a weight
 MOST_PERTURBED = 2**16  # numbers of a parameter; biases and heads suffice, and a large model is not copied
 
 
-def model_loss_of(run: Run, data: DataSet, module: nn.Module) -> ModelLoss:
+def model_loss_of(run: RunSpec, data: DataSet, module: nn.Module) -> ModelLoss:
     """Return the way to hand these labels to a module. Labels that are the input tokens are for the module to shift."""
     if run.checks.loss and run.checks.loss.own:
         return run.checks.loss.own
@@ -52,7 +52,7 @@ def model_loss_of(run: Run, data: DataSet, module: nn.Module) -> ModelLoss:
     return replace(own, drops_last=lacks_last)
 
 
-def with_known_loss(run: Run, data: DataSet, network: Network, like: Tensor, batch_size: int) -> Network:
+def with_known_loss(run: RunSpec, data: DataSet, network: Network, like: Tensor, batch_size: int) -> Network:
     """Return the network with what is known of the module's own loss, if it is trained by that.
 
     Parts of a mini-batch or of the test set add up only if each is weighed as the module weighs its examples.
@@ -173,7 +173,7 @@ def shifts_labels(network: Network, own: ModelLoss, x: Tensor, y: Tensor) -> boo
     return reads_label(1, 4 * rounding) or None  # the loss of a small head hardly depends on any label
 
 
-def check_shift(run: Run, data: DataSet, network: Network) -> None:
+def check_shift(run: RunSpec, data: DataSet, network: Network) -> None:
     """Raise KnobError if the module's own loss would shift the next tokens twice or not at all."""
     own = network.model_loss
     if own is None or data.targets != "positions":
@@ -238,7 +238,7 @@ def _weighs_tokens(network: Network, own: ModelLoss, loss: Tensor, x: Tensor, y:
     return by_token if gaps[by_token] <= allowed else None
 
 
-def without_padding(run: Run, data: DataSet, network: Network, like: Tensor) -> Network:
+def without_padding(run: RunSpec, data: DataSet, network: Network, like: Tensor) -> Network:
     """Return the network that leaves out the padding behind a mini-batch's texts, if its outputs stay the same.
 
     That needs a model of Hugging Face. Its passes then differ in shape, so they are not fused.

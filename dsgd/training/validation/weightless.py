@@ -18,12 +18,12 @@ from topologies.arguments import about
 if TYPE_CHECKING:
     from torch import nn
 
-    from dsgd.training.run import Run
+    from dsgd.training.spec import RunSpec
 
 MOST_NUMBERS = 2**56  # the limit up to which torch can count the bytes
 
 
-def weightless(run: Run) -> nn.Module:
+def weightless(run: RunSpec) -> nn.Module:
     """Build the run's model, if possible on the meta device. Raise ValueError naming the model if that fails."""
     import torch
 
@@ -57,14 +57,14 @@ def _without_draws() -> Any:
     return WithoutDraws()
 
 
-def layout_of(run: Run) -> Layout:
+def layout_of(run: RunSpec) -> Layout:
     """Return names and shapes of one replica's parameters without allocating them."""
     module = weightless(run)
     start_training(module)  # which may freeze layers
     return tensors.layout_of(tensors.trained(module))
 
 
-def check_layout(run: Run, layout: Layout) -> None:
+def check_layout(run: RunSpec, layout: Layout) -> None:
     """Raise ValueError, naming the part, if one cannot begin its memory for replicas of this layout."""
     import torch
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -14,10 +12,8 @@ from dsgd._imports import import_pandas
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.glossary import attribute_hint
 from dsgd.quantities import REPLICA_ACCURACIES
-from dsgd.storage.identity_file import read_node_names
 from dsgd.storage.node_file import NodeData
 from dsgd.training import modifiers
-from dsgd.training.node_names import node_names
 from dsgd.training.spec import is_baseline
 from dsgd.training.validation.fit import sampler_of
 from topologies.node_names import indices as index_names
@@ -132,15 +128,6 @@ def nodes_of(data: NodeData, row: Values, names: tuple[str, ...]) -> Nodes:
     if len(names) != n:  # `spectral_sam` has one replica for all nodes
         names = index_names(n)
     return Nodes(**scores, indices=indices, class_counts=class_counts, counted=data.counted, names=names)
-
-
-def finished_node_names(folder: Path | None, run: Run | None) -> tuple[str, ...]:
-    """Return the names of a finished run's nodes. The folder comes first, since the run's files may have changed."""
-    names = read_node_names(folder) if folder else ()
-    if run and not names:
-        with suppress(OSError, ValueError):  # the graph's file is gone
-            names = node_names(run)
-    return names
 
 
 def has_scores(row: Values) -> bool:

@@ -28,6 +28,8 @@ class BaseK:
     Every W_t is symmetric, and the period has at most 2 log_(k+1) n + 2 steps. If n is a product of factors up to
     k + 1, each step averages groups of one factor's size. Takezawa et al. 2023, arXiv 2305.11420.
 
+    - `k`: the most neighbours of a replica in one step
+
     >>> schedule, x = BaseK(5, k=2), np.arange(5.0)
     >>> for step in range(schedule.period):
     ...     x = schedule(step).sparse() @ x

@@ -27,6 +27,9 @@ class EpidemicOracle:
     places on a ring whose nodes are joined to their s nearest (for an odd s, one is the opposite node). Every other
     regular graph would keep the same expected share of the spread in a step, (1 - s / (n - 1)) / (s + 1). De Vos et al.
     2023, arXiv 2310.01972.
+
+    - `neighbours`: s, the degree of each step's graph
+    - `seed`: the seed of the draws
     """
 
     n: int
@@ -65,6 +68,9 @@ class EpidemicLocal:
     The replicas need not agree on a graph, and some hear more than others. So only the rows of W_t sum to 1: the mean
     of the replicas stays on average, but moves in each step. Algorithms that need the mean kept, such as
     `gradient_tracking`, are refused. De Vos et al. 2023, arXiv 2310.01972.
+
+    - `neighbours`: the number of replicas to which each replica sends in a step
+    - `seed`: the seed of the draws
     """
 
     n: int
@@ -132,6 +138,9 @@ class RandomPull:
     A fractional part is the probability of one more: at 0.2 a replica pulls one model in a fifth of the steps. This
     fixes the in-degree, and `epidemic_local` the out-degree. In both, only the rows of W_t sum to 1, so algorithms that
     need the mean kept, such as `gradient_tracking`, are not supported.
+
+    - `neighbours`: the mean number of models that a replica pulls in a step
+    - `seed`: the seed of the draws
     """
 
     n: int

@@ -23,6 +23,9 @@ class OdEquiDyn:
     w_i <- (1 - c) w_i + c w_{i + a mod n}, with c = share (n - 1) / n and a uniform in 1..n-1. A step keeps on average
     1 - 2 share (1 - c) of the spread: less than half at the default, and 1 - 2 / n at share 1, which hardly mixes. Song
     et al. 2022, arXiv 2210.07881.
+
+    - `share`: the strength of the mixing, which sets the neighbour's weight c
+    - `seed`: the seed of the draws
     """
 
     n: int

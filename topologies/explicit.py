@@ -36,9 +36,11 @@ LABELLED = "labelled"  # an annotation: the names are the labels of a DataFrame
 class Explicit:
     """Use the same given W at every step.
 
-    The entries are W[rows[k], columns[k]] = weights[k], all others 0. `Explicit.of` creates it from a networkx graph or
-    an array. Raise ValueError unless W is connected, and its rows or, for push-sum, its columns sum to 1.
-    `annotations` keeps the node names and edge attributes of a networkx graph, as JSON.
+    `Explicit.of` creates it from a networkx graph or an array. Raise ValueError unless W is connected, and its rows or,
+    for push-sum, its columns sum to 1.
+
+    - `rows`, `columns`, `weights`: the entries W[rows[k], columns[k]] = weights[k]; all others are 0
+    - `annotations`: the node names and edge attributes of a networkx graph, as JSON
 
     >>> import networkx
     >>> Explicit.of(networkx.cycle_graph(4)).n

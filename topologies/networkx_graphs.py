@@ -22,28 +22,46 @@ MAX_PLANTED = 2048  # nodes: all pairs of groups, and of nodes in a group, are v
 
 
 def barabasi_albert(n: int, *, m: int = 2, seed: int = 0) -> nx.Graph[int]:
-    """Attach each new node to `m` earlier ones, preferring those of high degree (scale-free)."""
+    """Attach each new node to `m` earlier ones, preferring those of high degree (scale-free).
+
+    - `m`: the number of edges of each new node
+    - `seed`: the seed of the graph
+    """
     whole_number("m", m, least=1)
     check_size("barabasi_albert", n, f"more than m = {m}", lambda size: size > m)
     return _generate(nx.barabasi_albert_graph, (n, m), n, edges=m * (n - m), seed=seed)
 
 
 def powerlaw_cluster(n: int, *, m: int = 2, p: float = 0.5, seed: int = 0) -> nx.Graph[int]:
-    """Grow a scale-free graph by `m` edges per node, closing triangles with probability `p` (Holme-Kim)."""
+    """Grow a scale-free graph by `m` edges per node, closing triangles with probability `p` (Holme-Kim).
+
+    - `m`: the number of edges of each new node
+    - `p`: the probability of closing a triangle after an edge
+    - `seed`: the seed of the graph
+    """
     whole_number("m", m, least=1)
     check_size("powerlaw_cluster", n, f"more than m = {m}", lambda size: size > m)
     return _generate(nx.powerlaw_cluster_graph, (n, m, probability("p", p)), n, edges=m * (n - m), seed=seed)
 
 
 def newman_watts_strogatz(n: int, *, k: int = 4, p: float = 0.1, seed: int = 0) -> nx.Graph[int]:
-    """Connect each node of a ring to its `k` nearest, then add a shortcut per edge with probability `p`."""
+    """Connect each node of a ring to its `k` nearest, then add a shortcut per edge with probability `p`.
+
+    - `k`: the even number of each node's neighbours on the ring
+    - `p`: the probability that an edge gets a shortcut
+    - `seed`: the seed of the graph
+    """
     check_ring_lattice("newman_watts_strogatz", n, k)
     edges = (1 + probability("p", p)) * n * k / 2
     return _generate(nx.newman_watts_strogatz_graph, (n, k, p), n, edges, seed)
 
 
 def gnm_random(n: int, *, m: int | None = None, seed: int = 0) -> nx.Graph[int]:
-    """Choose `m` edges uniformly at random, by default n ln(n), twice the connectivity threshold."""
+    """Choose `m` edges uniformly at random, by default n ln(n), twice the connectivity threshold.
+
+    - `m`: the number of edges
+    - `seed`: the seed of the graph
+    """
     check_size("gnm_random", n)
     pairs = n * (n - 1) // 2
     edges = min(pairs, ceil(n * log(n))) if m is None else whole_number("m", m)
@@ -55,7 +73,13 @@ def gnm_random(n: int, *, m: int | None = None, seed: int = 0) -> nx.Graph[int]:
 def planted_partition(
     n: int, *, groups: int = 2, p_in: float = 0.8, p_out: float = 0.1, seed: int = 0
 ) -> nx.Graph[int]:
-    """Connect nodes with probability `p_in` within equal `groups`, and `p_out` between (stochastic block model)."""
+    """Connect nodes with probability `p_in` within equal `groups`, and `p_out` between (stochastic block model).
+
+    - `groups`: the number of groups, a divisor of n
+    - `p_in`: the probability of an edge within a group
+    - `p_out`: the probability of an edge between two groups
+    - `seed`: the seed of the graph
+    """
     if whole_number("n", n) > MAX_PLANTED:
         raise bad_value("n", n, f"at most {MAX_PLANTED} nodes for planted_partition; give a larger graph as a file")
     size = _group_size("planted_partition", n, groups, least=2)
@@ -94,32 +118,47 @@ def _successes(trials: int, p: float, random: Random) -> Iterator[int]:
 
 
 def random_labeled_tree(n: int, *, seed: int = 0) -> nx.Graph[int]:
-    """Choose one of all trees on n nodes, uniformly at random."""
+    """Choose one of all trees on n nodes, uniformly at random.
+
+    - `seed`: the seed of the graph
+    """
     check_size("random_labeled_tree", n)
     return _generate(nx.random_labeled_tree, (n,), n, edges=n - 1, seed=seed)
 
 
 def full_rary_tree(n: int, *, r: int = 3) -> nx.Graph[int]:
-    """Fill a tree level by level, with `r` children per node."""
+    """Fill a tree level by level, with `r` children per node.
+
+    - `r`: the number of each node's children
+    """
     check_size("full_rary_tree", n)
     children = min(whole_number("r", r, least=1), n)
     return _generate(nx.full_rary_tree, (children, n), n, edges=n - 1)
 
 
 def ring_of_cliques(n: int, *, groups: int = 4) -> nx.Graph[int]:
-    """Join `groups` equal cliques in a ring, by one more edge from each to the next."""
+    """Join `groups` equal cliques in a ring, by one more edge from each to the next.
+
+    - `groups`: the number of cliques, a divisor of n
+    """
     size = _group_size("ring_of_cliques", n, groups, least=2)
     return _generate(nx.ring_of_cliques, (groups, size), n, edges=n * (size - 1) / 2 + groups)
 
 
 def connected_caveman(n: int, *, groups: int = 4) -> nx.Graph[int]:
-    """Join `groups` equal cliques in a ring, by rewiring one edge of each."""
+    """Join `groups` equal cliques in a ring, by rewiring one edge of each.
+
+    - `groups`: the number of cliques, a divisor of n
+    """
     size = _group_size("connected_caveman", n, groups, least=3)  # a clique of two would lose its only edge
     return _generate(nx.connected_caveman_graph, (groups, size), n, edges=n * (size - 1) / 2)
 
 
 def lollipop(n: int, *, m: int | None = None) -> nx.Graph[int]:
-    """Attach a path to a clique of `m` nodes, by default half of all nodes."""
+    """Attach a path to a clique of `m` nodes, by default half of all nodes.
+
+    - `m`: the number of nodes in the clique
+    """
     least = 2 if m is None else whole_number("m", m, least=2)
     check_size("lollipop", n, f"at least the clique's {least} nodes", lambda size: size >= least)
     clique = m or max(2, n // 2)

@@ -22,7 +22,11 @@ MOST_DRAWN = MAX_EDGES  # nodes and edges in all repeated draws of one graph
 
 
 def random_regular(n: int, *, degree: int = 4, seed: int = 0) -> nx.Graph[int]:
-    """Give every node `degree` neighbours, otherwise uniformly at random; n * degree must be even."""
+    """Give every node `degree` neighbours, otherwise uniformly at random; n * degree must be even.
+
+    - `degree`: the number of each node's neighbours
+    - `seed`: the seed of the graph
+    """
     whole_number("degree", degree, least=2)
     needs = f"n above degree = {degree} with n * degree even"
     check_size("random_regular", n, needs, lambda m: m > degree and m * degree % 2 == 0)
@@ -43,7 +47,11 @@ def _regular(n: int, degree: int, seed: int) -> nx.Graph[int]:
 
 
 def erdos_renyi(n: int, *, p: float | None = None, seed: int = 0) -> nx.Graph[int]:
-    """Connect each pair of nodes with probability `p`, by default 2 ln(n) / n, twice the connectivity threshold."""
+    """Connect each pair of nodes with probability `p`, by default 2 ln(n) / n, twice the connectivity threshold.
+
+    - `p`: the probability of each edge
+    - `seed`: the seed of the graph
+    """
     check_size("erdos_renyi", n)
     chance = min(1.0, 2 * log(n) / n) if p is None else edge_probability("p", p)
     edges = chance * n * (n - 1) / 2
@@ -52,7 +60,12 @@ def erdos_renyi(n: int, *, p: float | None = None, seed: int = 0) -> nx.Graph[in
 
 
 def watts_strogatz(n: int, *, k: int = 4, p: float = 0.1, seed: int = 0) -> nx.Graph[int]:
-    """Connect each node of a ring to its `k` nearest, then rewire each edge with probability `p` (small world)."""
+    """Connect each node of a ring to its `k` nearest, then rewire each edge with probability `p` (small world).
+
+    - `k`: the even number of each node's neighbours on the ring
+    - `p`: the probability that an edge is rewired
+    - `seed`: the seed of the graph
+    """
     check_ring_lattice("watts_strogatz", n, k)
     check_edges("watts_strogatz", n, n * k / 2, "n or k")
     chance = probability("p", p)
@@ -75,8 +88,10 @@ def check_ring_lattice(name: str, n: int, k: int) -> None:
 def random_geometric(n: int, *, radius: float | None = None, seed: int = 0) -> nx.Graph[int]:
     """Connect random points of the unit square that are within `radius` of each other.
 
-    The default radius is sqrt(2 ln(n) / (pi n)), for a mean degree of about 2 ln(n). The node attribute `pos` is the
-    point.
+    The node attribute `pos` is the point.
+
+    - `radius`: the longest edge; by default sqrt(2 ln(n) / (pi n)), for a mean degree of about 2 ln(n)
+    - `seed`: the seed of the graph
     """
     check_size("random_geometric", n)
     reach = sqrt(2 * log(n) / (pi * n)) if radius is None else finite_number("radius", radius)
@@ -90,7 +105,11 @@ def random_geometric(n: int, *, radius: float | None = None, seed: int = 0) -> n
 
 
 def random_directed(n: int, *, degree: int = 2, seed: int = 0) -> nx.DiGraph[int]:
-    """Let node i receive from i - 1 and `degree` - 1 random others. Out-degrees differ, so it needs push_sum."""
+    """Let node i receive from i - 1 and `degree` - 1 random others. Out-degrees differ, so it needs push_sum.
+
+    - `degree`: the number of nodes from which each node receives
+    - `seed`: the seed of the graph
+    """
     whole_number("degree", degree, least=2)
     check_size("random_directed", n, f"n above degree = {degree}", lambda m: m > degree)
     check_edges("random_directed", n, n * degree, "n or degree")

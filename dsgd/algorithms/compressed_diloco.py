@@ -48,6 +48,8 @@ class CompressedDiloco(StreamingDiloco):
     - `keep`: the fraction of the local model that an outer step leaves
     - `compressor`: Q; by default two bits per parameter, in blocks of 128
     - `decay`: the fraction of the error e that enters the next round; 0 is no error feedback
+    - `outer_lr`: the learning rate of the outer step
+    - `momentum`: the momentum of the outer step
     """
 
     fragments: int = 1

@@ -74,8 +74,12 @@ class Once:
 class Adaptive:
     """w_i <- (1 - gamma) w_i + gamma sum_j W_ij w_j, gamma = (1 - least) (lr / lr_max)^power + least.
 
-    DSGD-AC: Wang & Johansson 2026, arXiv 2602.02899. As the learning rate falls, replicas stay apart for longer. Before
-    step `start`, in the paper the end of the warm-up, gamma is 1. Every round counts as sent, however small gamma is.
+    DSGD-AC: Wang & Johansson 2026, arXiv 2602.02899. As the learning rate falls, replicas stay apart for longer.
+    Every round counts as sent, however small gamma is.
+
+    - `power`: the exponent by which gamma follows the learning rate
+    - `start`: the step before which gamma is 1; in the paper the end of the warm-up
+    - `least`: the smallest gamma
     """
 
     power: float = 3.0
@@ -101,6 +105,8 @@ class Partial:
     """w_i <- (1 - share) w_i + share sum_j W_ij w_j.
 
     The consensus step size of Koloskova et al. 2019, arXiv 1902.00340.
+
+    - `share`: the fraction of the way to the weighted mean that a replica moves
     """
 
     share: float
@@ -120,6 +126,8 @@ class Repeated:
     """W_t applied `times` times: the multiple gossip of DFedSAM-MGS, Shi et al. 2023, arXiv 2302.04083.
 
     All rounds count as sent, even for a matching, whose second round changes nothing.
+
+    - `times`: the number of communication rounds in a gossip step
     """
 
     times: int
@@ -142,6 +150,9 @@ class Until:
     as the second of a matching: if W_t commutes with its transpose, further ones would not either. If W_t is the
     identity, Tr Xi is not computed. `bytes_sent` counts the rounds, not the averaging by which a real network would
     compute Tr Xi.
+
+    - `trace_xi`: the target for Tr Xi, the squared consensus distance
+    - `most`: the most communication rounds in a gossip step
     """
 
     trace_xi: float
@@ -160,7 +171,11 @@ class Until:
 
 @dataclass(frozen=True)
 class Phases:
-    """Several strategies in sequence: the first until step `starts[0]`, the second until `starts[1]`, and so on."""
+    """Several strategies in sequence: the first until step `starts[0]`, the second until `starts[1]`, and so on.
+
+    - `gossips`: the strategies, in their order
+    - `starts`: the rising steps at which the strategies after the first one begin
+    """
 
     gossips: tuple[Gossip, ...]
     starts: tuple[int, ...]

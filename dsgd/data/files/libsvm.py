@@ -128,6 +128,7 @@ class Libsvm:
     - `file`: the training examples; it may be compressed as .gz, .bz2 or .xz
     - `test`: a file of test examples; without one, a random `test_share` of the rows, the same in every run; of
       overlapping windows the last
+    - `test_share`: the fraction of the rows that is the test set, if there is no `test`
     - `labels`: classes, or numbers for a regression; auto takes two values, or 1, 2, 3 and so on, for classes
     - `standardise`: give each input mean 0 and deviation 1 over the training rows
     - `standardise_labels`: the same for a regression's labels; losses are then in units of their variance

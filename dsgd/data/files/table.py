@@ -45,6 +45,7 @@ class Table:
     - `x`: the columns of the inputs; by default all others
     - `test`: a table of test examples; without one, a random `test_share` of the rows, the same in every run; of
       overlapping windows the last
+    - `test_share`: the fraction of the rows that is the test set, if there is no `test`
     - `labels`: classes, or numbers for a regression; auto takes fractions for numbers
     - `owner`: a column such as hospital, each of whose values is a replica that trains on its own rows
     - `standardise`: give each numeric input mean 0 and deviation 1 over the training rows

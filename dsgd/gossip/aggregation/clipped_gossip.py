@@ -21,6 +21,8 @@ class ClippedGossip:
     """w_i <- w_i + sum_j W_ij clip(w_j - w_i, radius): a neighbour moves a replica by at most W_ij radius.
 
     On a symmetric W it keeps the mean of the replicas. Take a radius near the distance between honest neighbours.
+
+    - `radius`: the length to which the difference to each neighbour is clipped
     """
 
     radius: float = 1.0

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 class CsPlus:
     """Clipped gossip whose radius is the (2 f + 1)-th longest difference to a neighbour, f = `attackers`.
 
-    f is the most attackers among a node's neighbours that it withstands. With 2 f neighbours the radius would be 0.
+    With 2 f neighbours the radius would be 0.
+
+    - `attackers`: f, the most Byzantine nodes among a node's neighbours that the rule withstands
     """
 
     attackers: int = 1

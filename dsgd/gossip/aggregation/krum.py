@@ -19,8 +19,10 @@ LEFT_OUT = {"paper": 2, "byzfl": 1}
 class Krum:
     """The one vector of a neighbourhood with the least sum of squared distances to its m - f - 2 nearest others.
 
-    m counts the replica's own vector, which wins a tie, and f = `attackers`. The weights of W do not count. With
-    `nearest` byzfl the sum is over m - f - 1 others, as in that library.
+    m counts the replica's own vector, which wins a tie, and f = `attackers`. The weights of W do not count.
+
+    - `attackers`: f, the most Byzantine nodes among a node's neighbours that the rule withstands
+    - `nearest`: the sum is over m - f - 2 others (paper), or over m - f - 1 as in the library ByzFL (byzfl)
     """
 
     attackers: int = 1

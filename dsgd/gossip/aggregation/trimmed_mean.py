@@ -18,6 +18,8 @@ class TrimmedMean:
 
     The replica's own vector is one of them, and the weights of W do not count. With at most f attackers among the
     neighbours, the result lies between the honest values.
+
+    - `attackers`: f, the most Byzantine nodes among a node's neighbours that the rule withstands
     """
 
     attackers: int = 1

@@ -63,6 +63,7 @@ class Qsgd:
     1 + min(d / s^2, sqrt(d) / s), which makes it a contraction: Koloskova et al. 2019, arXiv 1902.00340. Codes have
     a fixed length, where the paper has Elias's.
 
+    - `levels`: s, the number of magnitudes above 0
     - `unbiased`: do not divide, so that the expected message is the vector; its error may exceed the vector
     - `per_tensor`: a norm for each tensor, not one for the whole vector
     - `block`: a norm for every so many numbers, the paper's buckets; 0 for no such blocks
@@ -140,6 +141,7 @@ class Quantized:
 
     It spends no code on numbers below the smallest, so it suits the `values` of `top_k`.
 
+    - `bits`: the bits of each number, including its sign
     - `per_tensor`: a range for each tensor, not one for the whole vector
     - `block`: a range for every so many numbers; 0 for no such blocks
     """

@@ -112,6 +112,7 @@ class TopK:
 
     Of d numbers it keeps round(share d), at least one; of equal ones the first. A place takes ceil(log2 d) bits.
 
+    - `share`: the fraction of the entries that is sent
     - `per_tensor`: that share of each tensor, not of the whole vector
     - `block`: that share of every so many numbers; 0 for no such blocks
     - `values`: the compressor of the kept numbers, which it gets as one vector
@@ -168,6 +169,7 @@ class RandomK:
 
     Of d numbers it keeps round(share d), at least one. Each replica draws its own in every step.
 
+    - `share`: the fraction of the entries that is sent
     - `values`: the compressor of the kept numbers, which it gets as one vector
     - `on_device`: draw with torch on the run's device, so that a GPU does not wait for NumPy. It takes one number from
       each of k equal stretches of the vector, which begin at a random offset. All devices draw the same indices.

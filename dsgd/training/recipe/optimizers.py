@@ -150,8 +150,11 @@ class OptimizerTraits:
 class Sgd:
     """SGD with momentum and weight decay as in Sutskever et al. 2013: v = momentum v + g, w = w - lr v.
 
-    `weight_decay` adds weight_decay * w to the gradient; `nesterov` steps along g + momentum v. `decay` is
-    applied to all parameters, or to "weights" alone: not to biases and norms, the tensors with one axis.
+    - `momentum`: the factor of the heavy-ball momentum v
+    - `nesterov`: use Nesterov momentum, which steps along g + momentum v; it needs a `momentum` above 0
+    - `weight_decay`: the factor of w that is added to the gradient
+    - `decay`: apply weight decay to "all" parameters, or to "weights" alone: not to biases and norms, the tensors with
+      one axis
     """
 
     momentum: float = 0.0
@@ -209,6 +212,9 @@ class ProjectedSgd:
     """SGD that projects each of `leaves`, by default every tensor, onto a ball of the given `radius` after a step.
 
     This limits a replica's parameters after its own step. Gossip may move them out of the ball again.
+
+    - `radius`: the largest norm of each projected tensor
+    - `leaves`: the names of the tensors to project; by default all
     """
 
     radius: float = 10.0
@@ -245,7 +251,14 @@ class ProjectedSgd:
 
 @dataclass(frozen=True)
 class AdamW:
-    """Adam with decoupled weight decay: Loshchilov & Hutter 2019, arXiv 1711.05101, algorithm 2."""
+    """Adam with decoupled weight decay: Loshchilov & Hutter 2019, arXiv 1711.05101, algorithm 2.
+
+    - `beta1`: the decay of the gradients' moving average, the first moment
+    - `beta2`: the decay of the squared gradients' moving average, the second moment
+    - `eps`: the number that is added to the root of the second moment before dividing by it
+    - `weight_decay`: the factor of w that is added to the direction, not to the gradient
+    - `decay`: apply weight decay to "all" parameters, or to "weights" alone: not to tensors with one axis
+    """
 
     beta1: float = 0.9
     beta2: float = 0.999
@@ -281,7 +294,14 @@ class AdamW:
 
 @dataclass(frozen=True)
 class Lamb:
-    """LAMB: You et al. 2020, arXiv 1904.00962: Adam's direction, scaled in each tensor to its norm."""
+    """LAMB: You et al. 2020, arXiv 1904.00962: Adam's direction, scaled in each tensor to its norm.
+
+    - `beta1`: the decay of the gradients' moving average, the first moment
+    - `beta2`: the decay of the squared gradients' moving average, the second moment
+    - `eps`: the number that is added to the root of the second moment before dividing by it
+    - `weight_decay`: the factor of w that is added to the direction, not to the gradient
+    - `decay`: apply weight decay to "all" parameters, or to "weights" alone: not to tensors with one axis
+    """
 
     beta1: float = 0.9
     beta2: float = 0.999

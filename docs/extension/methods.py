@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import is_dataclass
 from inspect import getdoc
 from typing import Any
 
-from docs.extension.knobs import knobs
-from docs.extension.prose import documentation, markdown, table
+from docs.extension.parameters import section
+from docs.extension.prose import markdown, table
 from dsgd.algorithms.traits import traits_of
 from dsgd.cli.info.list import TABLES, entries
-
-HEADER = ("parameter", "type", "default", "allowed")
 
 
 def overview(name: str) -> str:
@@ -32,26 +29,17 @@ def facts(name: str) -> str:
 
 
 def parts(name: str) -> str:
-    """A section a part."""
-    return "\n".join(_section(name, one.name, one.cost) for one in entries(name))
+    """Return a section per method, which ends with its source and cost."""
+    sections = []
+    for entry in entries(name):
+        source = _source(TABLES[name][entry.name], entry.cost) if entry.cost else ""
+        sections.append(section(name, entry.name, source))
+    return "\n".join(sections)
 
 
 def docstrings(name: str) -> str:
-    """Return a section per component with its docstring, without the examples of its Python class."""
-    sections = []
-    for component_name, component in TABLES[name].items():
-        text = (getdoc(component) or "").partition(">>>")[0]
-        sections.append(f"### {component_name}\n\n{markdown(text.strip())}")
-    return "\n\n".join(sections)
-
-
-def _section(table_name: str, name: str, cost: str) -> str:
-    part = TABLES[table_name][name]
-    own = is_dataclass(part) and knobs(part)
-    lines = [f"### {name}", "", documentation(part), ""]
-    lines += [_source(part, cost), ""] if cost else []
-    lines += [table(HEADER, [knob.row for knob in own])] if own else []
-    return "\n".join(lines)
+    """Return a section per component, without the examples of its Python class."""
+    return "\n".join(section(name, component, examples=False) for component in TABLES[name])
 
 
 def _source(part: Any, cost: str) -> str:

@@ -70,6 +70,9 @@ class BackendTraits:
         torch_device: A method of a backend on this machine that returns the device, or raises ValueError if it is
             missing. dsgd then checks before a run that the memory suffices.
         check: A method `(run)` that raises ValueError for a run that the backend cannot train.
+        check_system: A method that raises ValueError if the backend cannot work on this operating system.
+
+    Internal:
         packs: A method `(runs)` that groups the runs that train faster together; each group lists indices into `runs`.
         train_pack: A method `(runs, observers)` that trains one such group, with each run's own observers. It returns
             each run's result, or its `Diverged` error. For checkpoints it also takes `worlds` and `keepers`, as
@@ -77,7 +80,6 @@ class BackendTraits:
         spreads: A study's groups of runs go to `spread`, all at once.
         spread: A method `(groups)` that trains the groups of runs elsewhere. Whenever a group ends, it yields the
             group's index and, for each run, a record of the run's events and outcome.
-        check_system: A method that raises ValueError if the backend cannot work on this operating system.
         train_groups: A method `(groups, stopping)` that is used in place of `spread`, as `RayBackend.train_groups` is.
             Its runs report and save while they train, and it starts no further group once `stopping()` returns True.
     """

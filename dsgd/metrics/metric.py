@@ -304,6 +304,8 @@ class MetricTraits:
         try_out: A method `(snapshot)` that does the metric's kind of work once, on two replicas and two examples,
             before the first step. It returns columns, or `{}`. If it raises, the run does not start.
         reads_losses: The metric needs `Snapshot.losses`. Each of its measurements starts the sums anew.
+
+    Internal:
         of_stack: A method `(stack)` that returns the metric's columns for each run of a `StackSnapshot`, as plain
             numbers and lists. It replaces the call of the metric if all replicas are in one process, and the runs have
             neither twins nor a setting that changes the plain step. A subclass does not inherit it.

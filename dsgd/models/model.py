@@ -50,6 +50,8 @@ class ModelTraits:
         reads_tokens: False for a model that would mistake token ids (`DataSet.tokens`) for numeric features. dsgd does
             not train such a model on tokens.
         least_batch_size: The smallest mini-batch that the model can use; 2 with batch normalisation.
+
+    Internal:
         of_user: True for a model of dsgd that wraps a user's module. All such modules are checked before a run.
         original: The user's module with its state, if `build` returns copies of it.
     """

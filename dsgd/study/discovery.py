@@ -83,6 +83,8 @@ class StudyTraits:
         more_runs: A function `(settings, results)` that returns runs which the results so far call for, such as a wider
             grid of rates. It is called until it returns none.
         runs_after: A function `(settings, results)` that returns further runs, which depend on the first ones' results.
+
+    Internal:
         __file__: The study's file, which Python sets. dsgd looks beside it for the summary of the pilot, the
             preliminary runs on which the claims' bounds were fixed.
     """

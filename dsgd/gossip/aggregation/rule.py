@@ -33,6 +33,8 @@ class AggregationTraits:
         least_degree: The fewest neighbours with which replicas still come to agree, if that is more than
             `least_messages`. This minimum does not apply to a node that receives from all other nodes.
         withstands: A method `withstands(k)` that returns how many of k messages may be forged, if there is a limit.
+
+    Internal:
         by_coordinate: True if it treats each of the d numbers by itself. It then gets long vectors in pieces.
     """
 

@@ -35,9 +35,11 @@ class LearningRateTraits:
 
     Args:
         check: A method `(steps)` that raises ValueError if the schedule does not fit so many steps. `Run` calls it.
-        peak: A method `(steps)` that returns the step with the largest learning rate; without it all are searched.
         in_epochs: Some parameters count epochs. `Run` then takes the schedule that `in_steps` returns.
         in_steps: A method `(steps_for, steps)` that returns the schedule in steps; `steps_for(epochs)` converts.
+
+    Internal:
+        peak: A method `(steps)` that returns the step with the largest learning rate; without it all are searched.
     """
 
     check: Callable[[int], None] | None = None

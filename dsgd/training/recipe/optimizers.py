@@ -125,15 +125,17 @@ class OptimizerTraits:
         momentum: The factor of its momentum; None if it has no such parameter.
         divisor: If the optimizer scales each parameter's step, as AdamW does, `divisor(memory)` returns what the last
             direction was divided by, (rows, d), for `Snapshot.scales`.
-        in_place: Its `update` has a fifth argument, `spare`. It may overwrite the gradients if `spare.grads` is True,
-            and the tensors of `memory` if `spare.memory` is True. Each tensor that `init` returns must have its own
-            storage. A subclass with another `init` or `update` does not inherit `in_place`.
         update_with: A method like `update`, whose fifth argument is a function `replace(first, second)`. The optimizer
             calls this function with two dicts of its new moments, and then uses the values that it returns. The setting
             `optimizer_state` needs this method. A subclass with another `update` does not inherit it.
         lr_by_row: It also works if `lr` is a vector with one number per replica. Runs that differ in their
             learning rates may then train together. A subclass of one of dsgd's optimizers does not inherit it.
         default_lr: The learning rate of a run that gives none.
+
+    Internal:
+        in_place: Its `update` has a fifth argument, `spare`. It may overwrite the gradients if `spare.grads` is True,
+            and the tensors of `memory` if `spare.memory` is True. Each tensor that `init` returns must have its own
+            storage. A subclass with another `init` or `update` does not inherit `in_place`.
     """
 
     linear: bool = False

@@ -40,7 +40,7 @@ SECTIONS = {  # where the reference lists the components of each kind
     "task": "components.md#datasets",
     "partition": "components.md#partitions",
     "augmentation": "components.md#augmentations",
-    "metric": "components.md#metrics",
+    "metric": "metrics.md",
     "links": "components.md#link-failures-and-churn",
     "attack": "components.md#byzantine-attacks",
     "aggregation": "components.md#robust-aggregation-rules",
@@ -120,6 +120,8 @@ def spelled(value: Any) -> str:
     """A default as a configuration spells it."""
     if isinstance(value, tuple | list):
         return f"[{', '.join(map(spelled, value))}]"
+    if value == "":
+        return '""'
     if type(value) in PARTS and (changed := _changed_fields(value)):
         return f"{{name: {PARTS[type(value)]}, {', '.join(changed)}}}"
     words = {True: "true", False: "false", None: "null"} if value is None or isinstance(value, bool) else {}
@@ -150,7 +152,7 @@ def _expected(build: Callable[..., Any], knob: str) -> str:
         except (ValueError, TypeError, AttributeError) as error:
             _, expects, expected = str(error).partition("; expected ")
             if getattr(error, "knob", "") == knob and expects:
-                return expected.removeprefix("one of ")
+                return expected.removeprefix("one of ").partition("; the nearest")[0]
     return ""
 
 

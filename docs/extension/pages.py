@@ -21,6 +21,7 @@ from docs.extension import (
     glossary,
     methods,
     outcomes,
+    parameters,
     setting_lists,
     signatures,
 )
@@ -49,6 +50,7 @@ MAKERS: dict[str, Callable[..., str]] = {
     "facts": methods.facts,
     "parts": methods.parts,
     "docstrings": methods.docstrings,
+    "component": parameters.description,
     "objects": api.objects,
     "internal": api.internal_traits,
     "summaries": api.summaries,

@@ -38,13 +38,17 @@ def section(kind: str, name: str, source: str = "", examples: bool = True) -> st
         source: Markdown that ends the section.
         examples: False leaves out the docstring's examples.
     """
+    return "\n\n".join(filter(None, [f"### {name}", description(kind, name, examples), source])) + "\n"
+
+
+def description(kind: str, name: str, examples: bool = False) -> str:
+    """Return a component's description and its table of parameters, for a page that has the heading."""
     docstring = getdoc(TABLES[kind][name]) or ""
     if not examples:
         docstring = docstring.partition(">>>")[0]
-    description = LIST_TITLE.sub("", ITEM.sub("", docstring))
-    description = re.sub(r"\n{3,}", "\n\n", description).strip()
-    blocks = [f"### {name}", markdown(description), parameter_table(kind, name), source]
-    return "\n\n".join(block.strip() for block in blocks if block) + "\n"
+    text = LIST_TITLE.sub("", ITEM.sub("", docstring))
+    text = re.sub(r"\n{3,}", "\n\n", text).strip()
+    return f"{markdown(text)}\n\n{parameter_table(kind, name)}".strip()
 
 
 def parameter_table(kind: str, name: str) -> str:

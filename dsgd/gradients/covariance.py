@@ -119,7 +119,9 @@ class Stationary:
     Sigma is the covariance of a replica's gradient noise, estimated on the mini-batch: a sample of N(0, Sigma) is one
     gradient of randomly weighted losses.
 
-    - `graph`, `n`, `weights`: the topology, as in a run
+    - `graph`: the name of the graph, as in a run
+    - `n`: the number of replicas
+    - `weights`: the weight rule
     - `order`: the order of gradient and gossip in a step
     - `batch_size`: the mini-batch of one replica, in examples
     """

@@ -1,14 +1,19 @@
 """The committed reference is what the code says, and plain Markdown."""
 
 import re
+from collections import Counter
+from dataclasses import dataclass
 
 import pytest
 
 import dsgd
 import dsgd.parallel
-from docs.extension import configuration, gallery
+from docs.extension import api, configuration, gallery, parameters
+from docs.extension.knobs import SECTIONS
 from docs.extension.pages import COMMAND, PART, ROOT, filled, outdated
 from docs.extension.prose import markdown
+from dsgd.algorithms import AlgorithmTraits
+from dsgd.cli.info.list import TABLES, entries
 from dsgd.training.settings.registry import KINDS, OURS
 
 PAGES = {page.relative_to(ROOT).as_posix(): page.read_text("utf-8") for page in (ROOT / "docs").rglob("*.md")}
@@ -34,6 +39,88 @@ def test_the_solved_gaps_are_current():
 def test_the_wildcard_of_local_parameters_is_an_asterisk():
     (row,) = (line for line in configuration.keys().splitlines() if line.startswith("| `local_parameters` |"))
     assert "`*` stands for any text" in row
+
+
+def listed_parameters():
+    """Return the rows of the reference's tables of parameters, as (page, kind, component, parameter, meaning)."""
+    kinds = {"descriptions": "graphs", "schedules": "schedules"}
+    rows = []
+    for page, text in PAGES.items():
+        for part in PART.finditer(text):
+            maker, *arguments = part[2].split()
+            kind = arguments[0] if maker in ("parts", "docstrings", "component") else kinds.get(maker)
+            component = arguments[1] if maker == "component" else None
+            in_table = False
+            for line in part[0].splitlines():
+                if line.startswith("### "):
+                    component = line.removeprefix("### ")
+                in_table = line.startswith("| parameter |") or (in_table and line.startswith("|"))
+                if in_table and line.startswith("| `"):
+                    names, *_, meaning = re.split(r"(?<!\\)\|", line)[1:-1]
+                    rows += [(page, kind, component, name, meaning.strip()) for name in re.findall(r"\w+", names)]
+    return rows
+
+
+PRESETS = {  # they have the parameters of another component, and list only the defaults that they change
+    ("compressors", "quantized_top_k"): "top_k",
+    **{("networks", name): "custom" for name in ("datacenter", "lan", "wan", "mobile")},
+}
+
+
+# A configuration gives weight rules no parameters.
+@pytest.mark.parametrize("kind", [kind for kind in (*KINDS, "backend") if kind != "weights"])
+def test_each_parameter_is_listed_once_with_a_meaning(kind):
+    table = f"{kind}s" if f"{kind}s" in TABLES else KINDS[kind].plural
+    rows = [row for row in listed_parameters() if row[1] == table]
+    listed = Counter((component, name) for _, _, component, name, _ in rows)
+    assert {row[0] for row in rows} == {f"docs/reference/{SECTIONS[kind].partition('#')[0]}"}
+    assert [row for row in rows if not row[-1]] == []
+
+    for entry in entries(table):
+        if TABLES[table][entry.name].__module__.partition(".")[0] in OURS:
+            component = PRESETS.get((table, entry.name), entry.name)
+            counts = {name: listed[component, name] for name in (*entry.required, *entry.knobs)}
+            assert counts == dict.fromkeys(counts, 1), entry.name
+
+
+def test_parameters_are_listed_only_in_the_sections_of_their_components():
+    assert {kind for _, kind, *_ in listed_parameters()} <= TABLES.keys()
+    for page, text in PAGES.items():
+        if page.startswith("docs/reference/"):
+            assert not re.search(r"^\|(.*\|)? parameter \|", PART.sub("", text), re.MULTILINE), page
+
+
+def test_a_preset_lists_the_defaults_that_it_changes():
+    rows = parameters.parameter_table("compressors", "quantized_top_k").splitlines()[2:]
+    assert "| `values` | `{name: quantized, block: 128}` |" in rows
+    assert "`spread`" in parameters.parameter_table("networks", "mobile")
+    assert "`spread`" not in parameters.parameter_table("networks", "lan")
+
+
+def test_a_parameter_without_a_meaning_stops_the_generator(monkeypatch):
+    @dataclass(frozen=True)
+    class Vague:
+        """A method.
+
+        - `rho`: the radius
+        """
+
+        rho: float = 0.1
+        beta: float = 0.9
+
+    monkeypatch.setitem(TABLES["gradients"], "vague", Vague)
+    with pytest.raises(LookupError, match=r"gradients vague: .*'beta'"):
+        parameters.section("gradients", "vague")
+
+
+def test_internal_traits_stand_only_in_the_internals():
+    internal = api.read_entry("dsgd.algorithms.AlgorithmTraits").internal
+    public = api.objects("dsgd.algorithms.AlgorithmTraits")
+    assert {"spends_update", "updates_once"} <= internal.keys()
+    assert not {"row_wise", "lr_by_row"} & internal.keys()
+    for name in vars(AlgorithmTraits()):
+        in_internals = f"| `{name}` |" in PAGES["docs/development/internals.md"]
+        assert (bool(re.search(rf"\b{name}\b", public)), in_internals) == (name not in internal, name in internal), name
 
 
 def test_only_the_marked_part_is_written():

@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 import sys
 from dataclasses import dataclass
-from functools import cache
 from statistics import fmean, stdev
 from typing import TYPE_CHECKING, Literal, get_args
 
@@ -442,33 +441,11 @@ def _scaled(interval: Interval, factor: float) -> Interval:
 
 
 def _t_limits(numbers: Numbers, level: float) -> tuple[float, float]:
-    reach = _critical_t(len(numbers) - 1, level) * numbers.std(ddof=1) / math.sqrt(len(numbers))
+    from scipy.special import stdtrit  # its import takes 0.3 s
+
+    critical_t = stdtrit(len(numbers) - 1, (1 + level) / 2)
+    reach = critical_t * numbers.std(ddof=1) / math.sqrt(len(numbers))
     return float(numbers.mean() - reach), float(numbers.mean() + reach)
-
-
-@cache
-def _critical_t(freedom: int, level: float) -> float:
-    """Return the t with P(|T| <= t) = level for Student's T. Importing scipy's would take a third of `dsgd table`."""
-    if not 0 <= level < 1:
-        return math.inf if level == 1 else math.nan
-    low, high = 0.0, math.pi / 2
-    while low < (angle := (low + high) / 2) < high:
-        if _t_coverage(freedom, angle) < level:
-            low = angle
-        else:
-            high = angle
-    return math.sqrt(freedom) * math.tan(angle)
-
-
-def _t_coverage(freedom: int, angle: float) -> float:
-    """Return P(|T| <= sqrt(freedom) tan(angle)), by the finite series in the angle's cosine."""
-    sine, cosine = math.sin(angle), math.cos(angle)
-    odd = freedom % 2
-    term, series = cosine**odd, 0.0
-    for power in range(odd, freedom - 1, 2):
-        series += term
-        term *= cosine**2 * (power + 1) / (power + 2)
-    return (angle + sine * series) * 2 / math.pi if odd else sine * series
 
 
 def _bootstrap_limits(numbers: Numbers, level: float) -> tuple[float, float]:

@@ -16,7 +16,8 @@ ROOT = Path(__file__).parents[1]
 HEAVY = {"torch", "ray", "matplotlib", "sklearn", "jinja2", "cvxpy"}
 COMPILER = {"torch._dynamo", "sympy"}  # of torch: a second and more
 PACKAGES = ("algorithms", "backends", "config", "data", "ensemble.kernels", "gossip", "gradients", "metrics", "models")
-TRAINING = {"torch", "scipy", "networkx", "dsgd.training.engine", "dsgd.training.run", "dsgd.study.runner"}
+SCIPY = {"scipy.sparse", "scipy.stats"}  # a table's intervals need only scipy.special
+TRAINING = SCIPY | {"torch", "networkx", "dsgd.training.engine", "dsgd.training.run", "dsgd.study.runner"}
 TRAINING |= {f"dsgd.{package}" for package in PACKAGES}
 ROOMS = """
 import importlib, pkgutil, dsgd.data, dsgd.models
@@ -77,7 +78,7 @@ import sys
 sys.modules["torch"] = None
 from dsgd.cli import main
 assert main(["table", "sweep"]) == 0
-loaded = sorted(sys.modules.keys() & {{"scipy", "networkx", "dsgd.training.run", "matplotlib"}})
+loaded = sorted(sys.modules.keys() & {SCIPY | {"networkx", "dsgd.training.run", "matplotlib"}})
 for words in {readers}:
     assert main(words.split()) == 0, words
 print(loaded)

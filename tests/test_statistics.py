@@ -11,7 +11,6 @@ from dsgd.statistics import (
     LEVEL,
     Claim,
     Interval,
-    _critical_t,
     equivalence_p,
     holm,
     judge,
@@ -39,15 +38,6 @@ def test_a_t_interval_worked_by_hand():
     assert interval.lo == pytest.approx(2 - reach, rel=1e-10)
     assert interval.hi == pytest.approx(2 + reach, rel=1e-10)
     assert interval.half_width == pytest.approx(reach, rel=1e-10)
-
-
-@pytest.mark.parametrize("level", [0.5, 0.9412, 0.95, 0.999, 1, 95, math.nan])
-def test_the_critical_t_is_scipy_s(level):
-    from scipy.special import stdtrit
-
-    for freedom in (*range(1, 12), 99, 100, 999):
-        wanted = math.inf if level == 1 else stdtrit(freedom, (1 + level) / 2)
-        assert _critical_t(freedom, level) == pytest.approx(wanted, rel=1e-10, nan_ok=True)
 
 
 def test_one_value_has_no_interval_and_equal_ones_have_one_of_no_width():

@@ -24,6 +24,7 @@ from dsgd.recording.job import Config, resolved
 from dsgd.recording.partial_result import load_call
 from dsgd.recording.stored.opening import stored_settings, with_last
 from dsgd.storage.inputs import is_run
+from dsgd.storage.manifest import Damaged
 from dsgd.storage.run_folder import CONFIG, EVENTS, name_like, valid_name
 from dsgd.storage.safe_yaml import read_file
 from dsgd.storage.stored_evaluation import with_current_evaluation
@@ -188,7 +189,11 @@ def content_of(path: Path) -> dict[str, Any]:
         found = "an empty file" if content is None else f"{_kind(content)} at the top level"
         refuse(str(path), f"got {found}; expected a mapping with at least a task, such as `task: digits`")
     if path.name == CONFIG and is_run(path.parent):
-        return with_last(path.parent, stored_settings(path.parent, content))
+        try:
+            settings = stored_settings(path.parent, content)
+        except Damaged as error:
+            raise ConfigError(str(error)) from None
+        return with_last(path.parent, settings)
     return with_current_evaluation(content)
 
 

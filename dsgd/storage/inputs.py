@@ -21,6 +21,7 @@ from dsgd.storage.checkpoint_files import is_checkpoint_file
 from dsgd.storage.files import flush_file, naming
 
 FOLDER = "inputs"
+CONVERTED = "dsgd-inputs-in-utf-8"  # stands for it in the cache that has an old folder's texts as UTF-8
 OF_A_RUN = ("config.yaml", "metrics.jsonl")  # the files that identify a run's folder
 MOST_BYTES = 64 * 2**20  # the largest file that is copied
 SHARED_BYTES = 2**20  # from this size on, the runs of a sweep share one copy
@@ -105,7 +106,8 @@ def _given(text: str) -> str:
     """Return the name that the user gave to the file whose copy is `text`; `text` itself if it is no copy."""
     parts = text.replace(os.sep, "/").split("/")
     for place, part in enumerate(parts):
-        if part == FOLDER and is_run(Path("/".join(parts[:place]))):
+        is_of_run = part == FOLDER and is_run(Path("/".join(parts[:place])))
+        if is_of_run or part == CONVERTED:
             return "/".join(READ.get(inside, unquote(inside)) for inside in parts[place + 1 :])
     return text
 

@@ -89,10 +89,14 @@ def _text(path: Path) -> str:
         raise InputError(f"{path}: cannot be read ({error.strerror})") from None
     if len(content) > MAX_BYTES:
         raise InputError(f"{path}: got more than {MAX_BYTES} bytes; expected a configuration, which is smaller")
+    other_encoding = f"{path}: got another encoding; expected UTF-8 text: save it as UTF-8"
     try:
-        return content.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise InputError(f"{path}: got other bytes than UTF-8 text (byte {error.start}); expected UTF-8") from None
+        text = content.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise InputError(other_encoding) from None
+    if "\0" in text:  # UTF-16 and UTF-32 without a byte-order mark can be valid UTF-8
+        raise InputError(other_encoding)
+    return text
 
 
 def _reason(error: Exception, text: str) -> str:

@@ -38,7 +38,7 @@ def test_columns_become_inputs_labels_and_owners(table):
     ("text", "encoding"),
     [
         (CLEAN.replace("\n", "\r\n"), "utf-8-sig"),
-        (CLEAN.replace(",", "\t"), "utf-16"),
+        (CLEAN.replace(",", "\t"), "utf-8"),
         ("sep=;\n" + CLEAN.replace(",", ";").replace(".", ","), "utf-8"),
         ("\n" + CLEAN.replace("label", " Label ").replace("\n", ",\n,,,,\n"), "utf-8"),
         ("".join(f"{k or ''},{line}\n" for k, line in enumerate(CLEAN.splitlines())), "utf-8"),

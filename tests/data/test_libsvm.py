@@ -93,7 +93,7 @@ def test_a_regression(read):
         ("# a\n1 1:1\n0\n0 2:nan\n", "^a, line 4: got numbers that are not finite"),
         ("1 99999999999999999999:1\n", "^a, line 1: "),
         ("", "^a: got no inputs"),
-        (TRAIN.encode("utf-16"), "UTF-16"),
+        (TRAIN.encode("utf-16"), "^a: got another encoding.*save it as UTF-8"),
         (bz2.compress(TRAIN.encode())[:-9], "^a: got a file that cannot be read"),
         ("1999 1:1\n2001 1:2\n2007 1:3\n", "^labels: got auto for 3 different labels from 1999 to 2007"),
         ("1 1:1\n-1 1000000000:1\n", "^a: got 4 rows of 1,000,000,000 inputs, which take 16.0 GB .* at most 3.0 GB"),

@@ -33,7 +33,9 @@ def rows(tmp_path, monkeypatch):
 def save(frame, file="new.csv", header=True, german=False):
     lines = [frame.dtype.names] * header + frame.tolist()
     text = "\n".join(",".join("07" if cell == 7 else str(cell) for cell in line) for line in lines) + "\n"
-    Path(file).write_text(text.replace(",", ";").replace(".", ",") if german else text, "utf-16" if german else "utf-8")
+    Path(file).write_text(
+        text.replace(",", ";").replace(".", ",") if german else text, "utf-8-sig" if german else "utf-8"
+    )
     return file
 
 

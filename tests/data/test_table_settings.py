@@ -263,7 +263,7 @@ def test_an_unknown_label_is_left_to_the_user_beside_the_other_settings():
 
 def test_gzip_is_read_and_its_damage_is_named():
     file = write()
-    packed = gzip.compress(Path(file).read_text().encode("utf-16"))
+    packed = gzip.compress(Path(file).read_text().encode("utf-8-sig"))
     Path("a.csv.gz").write_bytes(packed)
     assert Table("a.csv.gz").load().sha256 == Table(file).load().sha256
     Path("b.csv.gz").write_bytes(packed[:-20])

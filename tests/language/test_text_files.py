@@ -35,7 +35,6 @@ def assert_windows(examples, tokens):
         ("plain.txt", TEXT.encode()),
         ("marked.txt", TEXT.encode("utf-8-sig")),
         ("windows.txt", TEXT.replace("\n", "\r\n").encode()),
-        ("unicode.txt", TEXT.encode("utf-16")),
         ("tokens.bin", IDS.astype("<u2").tobytes()),
         ("shard.BIN", SHARD_HEADER + IDS.astype("<u2").tobytes()),
     ],
@@ -55,7 +54,7 @@ def test_each_format_gives_the_texts_windows(name, content, tmp_path, monkeypatc
     ("name", "content", "cause"),
     [
         ("a.txt.gz", b"\x1f\x8b\x08", "a .gz file.*unpack it"),
-        ("latin.txt", TEXT.encode("latin-1"), "not UTF-8 .it may be Latin-1"),
+        ("latin.txt", TEXT.encode("latin-1"), "another encoding.*UTF-8"),
         ("unmarked.txt", b"a\0b\0" * 100, "NUL characters"),
         ("short.txt", TEXT[:80].encode(), "80 characters; expected more than 80"),
         ("empty.txt", b"", "0 characters"),

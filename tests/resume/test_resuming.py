@@ -14,7 +14,7 @@ import pytest
 
 import dsgd
 from dsgd.recording.checkpoints import generations, step_of
-from dsgd.recording.stored import comparison
+from dsgd.recording.stored import comparison, migrations
 from dsgd.storage.locks import LOCK, locked
 from dsgd.storage.run_folder import read_events, read_summary
 from dsgd.training.provenance.fingerprint import origin
@@ -169,7 +169,7 @@ def test_a_changed_configuration_is_refused_and_what_decides_no_number_is_not(ds
 @pytest.mark.slow
 def test_changed_data_are_refused_and_another_version_unless_accepted(dsgd_command, stopped, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(comparison, "data_digest", lambda run: "0" * 64)
+        patch.setattr(migrations, "data_digest", lambda run: "0" * 64)
         status, out, err = dsgd_command("resume", "here")
     assert (status, out, len(err.splitlines())) == (2, "", 1)
     assert "the examples of digits have changed" in err

@@ -134,7 +134,7 @@ def test_any_text_is_read_or_refused(text):
         (b"# nothing\n", "got an empty file"),
         (b"- task\n", "got a list at the top level"),
         (b"digits", "got 'digits' at the top level"),
-        (b"\xff\xfe\x00", "got other bytes than UTF-8 text .byte 0."),
+        (b"\xff\xfe\x00", "got another encoding.*save it as UTF-8"),
         (b"#" * (MAX_BYTES + 1), "got more than 1048576 bytes"),
     ],
 )

@@ -37,7 +37,7 @@ SAME = {
 
 
 @pytest.mark.parametrize("name", SAME)
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_triangle_is_a_triangle(tmp_path, name, encoding):
     assert read(tmp_path, name, SAME[name], encoding) == (["a", "b", "c"], TRIANGLE)
 

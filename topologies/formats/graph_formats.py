@@ -24,17 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Hashable
     from pathlib import Path
 
-ENCODING = re.compile(rb"""encoding=["']([^"']+)""")
-
 
 def read_graphml(file: Path) -> NamedEdges:
-    """Read GraphML with networkx; nodes are in the order of their ids."""
-    with file.open("rb") as opened:
-        declared = ENCODING.search(opened.readline(200))
-    unicode = not declared or declared[1].lower().startswith(b"utf")
-    text = read_text(file) if unicode else ""  # it handles byte-order marks; other encodings are left to the parser
+    """Read GraphML with networkx, as UTF-8 whatever it declares; nodes are in the order of their ids."""
+    text = read_text(file)
     try:
-        return NamedEdges.of(nx.parse_graphml(text) if unicode else nx.read_graphml(file))
+        return NamedEdges.of(nx.parse_graphml(text))
     except Exception as error:  # an XML parser and networkx raise half a dozen kinds on a broken file
         raise InputError(f"got text that is not GraphML ({first_line(error)}); expected GraphML") from None
 

@@ -1,8 +1,7 @@
-"""Read a text file in the encoding that its byte-order mark names, else as UTF-8."""
+"""Read a user's text file, which must be UTF-8."""
 
 from __future__ import annotations
 
-import codecs
 import json
 from typing import TYPE_CHECKING, Any
 
@@ -11,27 +10,19 @@ from topologies.arguments import InputError
 if TYPE_CHECKING:
     from pathlib import Path
 
-MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark is the start of this one
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-
-
-def encoding_of(file: Path) -> str:
-    """Return the codec that a file's byte-order mark names, else that of UTF-8. Each drops the mark."""
-    with file.open("rb") as opened:
-        start = opened.read(4)
-    return next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
+OTHER_ENCODING = "got another encoding; expected UTF-8 text: save it as UTF-8"
+NUL = "\0"  # UTF-16 and UTF-32 without a byte-order mark can be valid UTF-8, with this beside each ASCII character
 
 
 def read_text(file: Path) -> str:
-    """Read a file's text. Raise ValueError if it is not in the encoding that it marks, else UTF-8."""
+    """Read a file's text, without a byte-order mark. Raise ValueError if it is not UTF-8."""
     try:
-        return file.read_text(encoding_of(file))
+        text = file.read_text(encoding="utf-8-sig")
     except UnicodeDecodeError:
-        raise InputError("got another encoding; expected UTF-8 text: save it as UTF-8") from None
+        raise InputError(OTHER_ENCODING) from None
+    if NUL in text:
+        raise InputError(OTHER_ENCODING)
+    return text
 
 
 def read_json(file: Path) -> Any:

@@ -11,10 +11,12 @@ from pathlib import Path
 
 from pathspec import GitIgnoreSpec
 
+from dsgd.backends.supervisor import BackendError
 from dsgd.storage.host import git_ignore_files
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_index import INDEX
 from dsgd.training.provenance.own_parts import OURS
+from topologies.formats.texts import read_text
 
 ROOT_MARKERS = (".git", "pyproject.toml")
 ENVIRONMENTS = ("site-packages", "dist-packages", "node_modules", "__pycache__")
@@ -175,7 +177,11 @@ class Selection:
 def _read_patterns(file: Path) -> list[str]:
     if not os.path.isfile(file):
         return []
-    return [*filter(_is_pattern, file.read_text("utf-8-sig", errors="replace").splitlines())]
+    try:
+        text = read_text(file)
+    except ValueError as error:  # a misread pattern would let files go to the cluster
+        raise BackendError(f"{file}: {error}") from None
+    return [*filter(_is_pattern, text.splitlines())]
 
 
 def _anchored(folder: Path, lines: Sequence[str]) -> list[tuple[Path, GitIgnoreSpec]]:

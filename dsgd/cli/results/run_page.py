@@ -17,6 +17,7 @@ from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.namesakes import refuse_namesakes
 from dsgd.recording.stored.opening import fault_warnings, open_config, stored_settings
 from dsgd.reports.run import RunReport, run_report
+from dsgd.storage.inputs import CONVERTED
 from dsgd.storage.run_folder import CONFIG
 from dsgd.study.analysis.loading import network_in
 from dsgd.study.analysis.selections import recorded_selection
@@ -52,6 +53,8 @@ def _with_command(record: Record) -> RunReport:
         run, short = config.run, words(config)
     except REFUSALS:  # another part is missing here, such as a model that is a Python function
         run, short = None, None
+    if short and any(CONVERTED in word for word in short):  # only this machine has such a file
+        short = None
     command = shlex.join(["dsgd", "run", *short, *named()]) if short else by_file
     roster = roster_of(record, content, topology, run)
     notes = fault_warnings(record.path)

@@ -25,7 +25,6 @@ from dsgd.data.examples import DataSet, Examples
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version
-from topologies.formats.texts import encoding_of
 
 PACKED_ENDINGS = (".gz", ".bz2", ".xz", ".zst", ".zip")
 CHUNK = 2**22  # characters or tokens that are read at once
@@ -254,11 +253,10 @@ def _count_characters(key: str, path: Path) -> Integers:
         for chunk in _chunks(path):
             counts += np.bincount(chunk, minlength=CODE_POINTS)
     except UnicodeDecodeError:
-        raise KnobError(
-            key, f"got {path}, which is not UTF-8 (it may be Latin-1 or binary); expected {wanted}"
-        ) from None
+        raise KnobError(key, f"got {path} in another encoding, or a binary file; expected {wanted}") from None
     if counts[0]:
-        raise KnobError(key, f"got {path} with NUL characters, as in UTF-16 or a binary file; expected {wanted}")
+        got = f"{path} with NUL characters, as in another encoding or a binary file"
+        raise KnobError(key, f"got {got}; expected {wanted}")
     if not counts.any():
         raise KnobError(key, f"got {path} with 0 characters; expected {wanted}")
     return counts
@@ -277,7 +275,7 @@ def _encode(path: Path, code_points: Integers) -> Integers:
 
 def _chunks(path: Path) -> Iterator[Integers]:
     """Yield a text's code points in pieces, without its byte-order mark, and with every line ending as one newline."""
-    with path.open(encoding=encoding_of(path)) as file:
+    with path.open(encoding="utf-8-sig") as file:
         while chunk := file.read(CHUNK):
             yield np.frombuffer(chunk.encode("utf-32-le"), "<u4")
 

@@ -6,7 +6,6 @@ Source of the format: Chang & Lin 2011, LIBSVM: a library for support vector mac
 from __future__ import annotations
 
 import bz2
-import codecs
 import gzip
 import lzma
 import math
@@ -32,6 +31,7 @@ from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
+from topologies.formats.texts import NUL, OTHER_ENCODING
 
 FORM = "a label, then index:value with rising indices, as in '+1 3:1 11:0.5'"
 SHOWN = 40  # letters of a line in a message
@@ -59,8 +59,11 @@ def read_sparse(knob: str, file: str) -> tuple[Any, Array]:
             x, y = load_svmlight_file(lines, zero_based=True)
         except InputError:
             raise
+        except UnicodeDecodeError:
+            raise InputError(f"{file}: {OTHER_ENCODING}") from None
         except ValueError, OverflowError:
-            shown = lines.latest[:SHOWN].decode(errors="replace").strip() + " ..." * (len(lines.latest) > SHOWN)
+            line = lines.latest.decode()
+            shown = line[:SHOWN].strip() + " ..." * (len(line) > SHOWN)
             raise InputError(f"{file}, line {lines.number}: got {shown!r}; expected {FORM}{_hint(lines)}") from None
         except (OSError, EOFError, zlib.error, lzma.LZMAError) as error:
             raise InputError(f"{file}: got a file that cannot be read ({error}); expected a whole one") from None
@@ -69,8 +72,8 @@ def read_sparse(knob: str, file: str) -> tuple[Any, Array]:
     wrong = ~(np.abs(y) <= LARGEST)
     wrong[np.searchsorted(x.indptr, np.flatnonzero(~(np.abs(x.data) <= LARGEST)), side="right") - 1] = True
     if wrong.any():
-        line = lines.of_rows[int(wrong.argmax())]
-        raise InputError(f"{file}, line {line}: got numbers that are not finite; expected finite ones")
+        number = lines.of_rows[int(wrong.argmax())]
+        raise InputError(f"{file}, line {number}: got numbers that are not finite; expected finite ones")
     return x, y
 
 
@@ -103,7 +106,10 @@ class _Lines:
         while piece := self.content.readline(LONGEST_LINE):
             if (size := size + len(piece)) > most or len(piece) == LONGEST_LINE:
                 raise InputError(f"{self.file}: got more than fits into memory; expected fewer rows, or task=arrays")
-            for line in piece.removeprefix(codecs.BOM_UTF8).splitlines():
+            text = piece.decode("utf-8-sig")
+            if NUL in text:
+                raise InputError(f"{self.file}: {OTHER_ENCODING}")
+            for line in text.encode().splitlines():
                 self.number, self.latest = self.number + 1, line
                 if line.partition(b"#")[0].strip():
                     self.of_rows.append(self.number)
@@ -112,8 +118,6 @@ class _Lines:
 
 def _hint(lines: _Lines) -> str:
     """Name the format that the refused line seems to have."""
-    if lines.latest.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return ": save the file as UTF-8, not UTF-16"
     if b":" not in lines.latest:
         return "; task=table reads CSV files" if re.search(b"[,;]", lines.latest) else ""
     return ", with one label, not several" if re.match(rb"\d+(,\d+)+\s", lines.latest) else ""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gzip
-import io
 import math
 import re
 import zlib
@@ -27,7 +26,7 @@ from dsgd.data.files.table_title import NUMERIC, Title, fits, is_sparse, title_o
 from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of
-from topologies.formats.texts import MARKS
+from topologies.formats.texts import NUL, OTHER_ENCODING
 
 ROW_NUMBERS = re.compile(r"|Unnamed: \d+|__index_level_\d+__")  # the names under which pandas saves its index
 LIBSVM = re.compile(r"[-+]?[\d.,]+(\s+(qid|\d+):[-+\d.eE]+)+\s*(#.*)?")
@@ -211,7 +210,7 @@ def read_cells(
     except Unreadable:
         raise
     except UnicodeDecodeError:
-        raise InputError(f"{file}: got another encoding; expected UTF-8 text: save it as UTF-8") from None
+        raise InputError(f"{file}: {OTHER_ENCODING}") from None
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise InputError(f"{file}: got a damaged file ({error}); expected a whole one, as gzip writes it") from None
     except (ValueError, OSError) as error:
@@ -220,13 +219,12 @@ def read_cells(
 
 def _lines(file: str, skip: int) -> Iterator[str]:
     """Yield the lines without their ends. Those to skip are empty, so that the others keep their numbers."""
-    with gzip.open(file) if file.lower().endswith(".gz") else Path(file).open("rb") as raw:
-        start = raw.read(4)
-        raw.seek(0)
-        encoding = next((name for mark, name in MARKS.items() if start.startswith(mark)), "utf-8-sig")
-        with io.TextIOWrapper(raw, encoding) as text:
-            for k, line in enumerate(text):
-                yield line.removesuffix("\n") if k >= skip else ""
+    open_file = gzip.open if file.lower().endswith(".gz") else open
+    with open_file(file, "rt", encoding="utf-8-sig") as text:
+        for k, line in enumerate(text):
+            if k < 2 and NUL in line:  # further down it is a stray character in a cell
+                raise InputError(OTHER_ENCODING)
+            yield line.removesuffix("\n") if k >= skip else ""
 
 
 def _rows(

@@ -117,8 +117,9 @@ def _cached_file(name: Path, content: bytes) -> Path:
     """Return a file with this name and content. Its path stays the same, since jobs and pickled runs record it."""
     inside = Path(hashlib.sha256(content).hexdigest()[:16], CONVERTED, name)
     try:
-        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-        return _ensure_file(caches / "dsgd" / inside, content)
+        folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "dsgd")
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # the run's folder may be private
+        return _ensure_file(folder / inside, content)
     except OSError, RuntimeError:  # the home folder is read-only, or there is none
         return _ensure_file(_temporary_folder() / inside, content)
 

@@ -1,14 +1,15 @@
-"""Look up the field's terms in glossary.toml, to give hints in error messages."""
+"""Give hints in error messages, from the field's terms in glossary.toml and from the spelling of known names."""
 
 from __future__ import annotations
 
-import difflib
 import re
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import NamedTuple
+
+from topologies.arguments import closest
 
 
 class Row(NamedTuple):
@@ -17,6 +18,23 @@ class Row(NamedTuple):
     terms: str
     ours: str
     note: str = ""
+
+    @property
+    def name(self) -> str:
+        """Return the setting or the option of `ours`, without its value."""
+        return re.split("[= ]", self.ours)[0]
+
+
+class Hint(NamedTuple):
+    """What a wrong word may mean, and a note on it. Either may be empty. As text it follows the word in a message."""
+
+    meant: str = ""
+    note: str = ""
+
+    def __str__(self) -> str:
+        question = f"did you mean {self.meant}? " if self.meant else ""
+        text = f"{question}{self.note}".rstrip(". ")
+        return f" ({text})" if text else ""
 
 
 @cache
@@ -36,28 +54,25 @@ def stem(word: str) -> str:
 def rows_for(section: str, word: str) -> list[Row]:
     """Return the rows of a section that have the word among their terms."""
     rows = [row for row in sections()[section] if same_word(word, row.terms.split())]
-    return sorted(rows, key=lambda row: not word.endswith(tuple(row.terms.split())))  # devices is not device
+    return [row for row in rows if word.endswith(tuple(row.terms.split()))] or rows  # devices is not device
 
 
-def same_word(word: str, names: Iterable[str]) -> str | None:
+def same_word(word: str, names: Collection[str]) -> str | None:
     """Return the name of which the word is another spelling, if there is one."""
-    names, wanted = list(names), stem(word)
-    return word if word in names else next((name for name in names if stem(name) == wanted), None)
+    return next((name for name in names if stem(name) == stem(word)), None)
 
 
-def closest(word: str, names: Iterable[str]) -> str | None:
-    """Return the name of which the word is a misspelling, if there is one. Merely similar words do not count."""
-    word = word[:60].lower()
-    for name in difflib.get_close_matches(word, list(names)):
-        numbers = [re.findall(r"\d+", spelling) for spelling in (word, name)]
-        if all(numbers) and numbers[0] != numbers[1]:  # resnet34 is not resnet32
-            continue
-        if word != name and (word.endswith(name) or word.startswith(f"{name}_")):  # femnist, eval_batch_size
-            continue
-        least = 0.65 if word[:2] == name[:2] != "--" and abs(len(word) - len(name)) < 2 else 0.8
-        if sorted(word) == sorted(name) or difflib.SequenceMatcher(None, word, name).ratio() >= least:
-            return name
-    return None
+def hint_for(word: str, known: Collection[str], rows: Sequence[Row] = ()) -> Hint:
+    """Return what the word's `rows` in the glossary say, or else the known name that it spells or misspells."""
+    if not rows:
+        return Hint(same_word(word, known) or closest(word, known) or "")
+    return Hint(" or ".join(row.ours for row in rows if row.ours), " ".join(row.note for row in rows if row.note))
+
+
+def option_rows(word: str, options: Collection[str]) -> list[Row]:
+    """Return the first row that translates a word to one of these options, or else the notes on it as an option."""
+    rows = [row for row in (*rows_for("options", word), *rows_for("settings", word)) if row.name in options]
+    return rows[:1] or [row for row in rows_for("options", word) if not row.ours]
 
 
 def attribute_hint(section: str, name: str) -> str:

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.glossary import closest
+from dsgd.glossary import rows_for
 from dsgd.quantities import (
     BESIDE_METRICS,
     BEST,
@@ -36,6 +36,7 @@ from dsgd.quantities import (
     quantity_of,
     splits_of,
 )
+from topologies.arguments import closest
 
 Row = Mapping[str, Any]
 
@@ -266,7 +267,11 @@ def did_you_mean(given: Any, names: Collection[str]) -> str:
 def column_hint(runs: Collection[Sequence[Row]], column: str) -> str:
     """Return a hint at the columns with numbers that a wrong name may mean."""
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
-    return did_you_mean(column, sorted(names | {name.removesuffix("_mean_model") for name in names}))
+    names |= {name.removesuffix("_mean_model") for name in names}
+    for term in rows_for("columns", str(column)):
+        if term.ours in names:
+            return f" (did you mean {term.ours}?)"
+    return did_you_mean(column, sorted(names))
 
 
 def check_measured(runs: Sequence[Sequence[Row]], column: str) -> None:

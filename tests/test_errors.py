@@ -17,6 +17,7 @@ ROOT = Path(__file__).parents[1]
 MESSAGE = re.compile(r"str\((error|failure|cause)\b|\b(problem|reason|sentence|message)\b(?!\.\w+\b(?!\())")
 SEARCHES = ("startswith", "endswith", "find", "match", "fullmatch", "search")
 ALLOWED = {
+    "dsgd/cli/entry.py": "click's words",
     "dsgd/ensemble/gpu_errors.py": "CUDA's words",
     "dsgd/ensemble/resources.py": "the allocators' words",
     "dsgd/storage/safe_yaml.py": "YAML's words",
@@ -24,7 +25,6 @@ ALLOWED = {
     "dsgd/training/engine/evaluation/metric_check.py": "torch's words",
     "dsgd/training/validation/fit.py": "torch's words",
     "dsgd/training/validation/weightless.py": "torch's words",
-    "dsgd/training/settings/guessed_calls.py": "Python's words",
     "dsgd/training/settings/problems.py": "the words of a user's component",
     "dsgd/introspection/user_frames.py": "a file's name",
     "dsgd/storage/files.py": "a file's name",

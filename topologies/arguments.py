@@ -133,6 +133,22 @@ def knob_of(error: BaseException) -> str:
     return str(getattr(error, "knob", ""))
 
 
+def closest(word: str, names: Iterable[str]) -> str | None:
+    """Return the name of which the word is a misspelling, if there is one. Merely similar words do not count."""
+    word = word[:LONGEST].lower()
+    spellings = {name.lower(): name for name in names}
+    for name in difflib.get_close_matches(word, spellings):
+        numbers = [re.findall(r"\d+", spelling) for spelling in (word, name)]
+        if all(numbers) and numbers[0] != numbers[1]:  # resnet34 is not resnet32
+            continue
+        if word != name and (word.endswith(name) or word.startswith(f"{name}_")):  # femnist, eval_batch_size
+            continue
+        least = 0.65 if word[:2] == name[:2] != "--" and abs(len(word) - len(name)) < 2 else 0.8
+        if sorted(word) == sorted(name) or difflib.SequenceMatcher(None, word, name).ratio() >= least:
+            return spellings[name]
+    return None
+
+
 def check_name(kind: str, name: object, allowed: Iterable[str], knob: str | None = None) -> None:
     """Raise KnobError unless `name` is one of `allowed`; the message suggests the closest one.
 
@@ -141,8 +157,8 @@ def check_name(kind: str, name: object, allowed: Iterable[str], knob: str | None
     names = list(allowed)
     if isinstance(name, str) and name in names:
         return
-    close = difflib.get_close_matches(str(name), names, n=1)
-    hint = f" (did you mean {close[0]!r}?)" if close else ""
+    close = closest(str(name), names)
+    hint = f" (did you mean {close!r}?)" if close else ""
     raise KnobError(knob or kind, f"got {name!r}{hint}; expected one of {', '.join(names) or 'none'}")
 
 

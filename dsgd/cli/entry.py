@@ -13,7 +13,7 @@ import sys
 import warnings
 from bdb import BdbQuit
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -26,12 +26,14 @@ from dsgd.cli.advice import for_command
 from dsgd.cli.commands import COMMANDS
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.resources import ran_out
-from dsgd.errors import ConfigError, UnknownKey, UserError, cut, one_line
+from dsgd.errors import ConfigError, UserError, cut, one_line
+from dsgd.glossary import Hint, hint_for, option_rows, rows_for, same_word
 from dsgd.introspection.user_frames import USER_FILES, is_debugging, place_of, trace_of, version_advice
 from dsgd.platforms import on_windows
 from dsgd.recording.signals import INTERRUPTED, TERMINATED
 
 READING = {"runs", "show", "report", "compare", "plot", "table"}
+TRAINING = {"run", "tune", "equivalence"}  # the commands that take a configuration
 
 
 def told(error: BaseException) -> tuple[int, Sequence[str]]:
@@ -44,10 +46,7 @@ def told(error: BaseException) -> tuple[int, Sequence[str]]:
         return 2, error.problems
     # Depending on its version typer has its own copy of click, so usage errors are recognised by their attributes.
     if hasattr(error, "format_message"):
-        command = getattr(getattr(error, "ctx", None), "command_path", "dsgd")
-        # Click's own suggestions go by spelling alone, and would contradict the corrected command.
-        message = re.sub(r" (Did you mean|\(Possible options|\(Did you mean).*", "", error.format_message())
-        return 2, [f"dsgd: {message} (see {command} --help)"]
+        return 2, [_usage_error(error.format_message(), getattr(error, "ctx", None))]
     said = cut(one_line(" ".join(str(error).split()))) or "no message"
     if ran_out(error):
         return 1, [f"failed: likely out of memory ({said}); use a smaller topology.n, model or batch_size"]
@@ -55,6 +54,37 @@ def told(error: BaseException) -> tuple[int, Sequence[str]]:
         return 1, [f"failed: {said}"]
     where = f"{location}; " if (location := place_of(error)) else ""
     return 1, [f"{type(error).__name__}: {said} ({where}DSGD_DEBUG=1 shows the traceback)"]
+
+
+def _usage_error(message: str, context: Any) -> str:
+    """Return the line for an error of click, with a hint at an unknown command or option."""
+    # Click's own suggestions take merely similar words too.
+    message = re.sub(r" (Did you mean|\(Possible options|\(Did you mean).*", "", message)
+    if context and (unknown := re.match(r"No such (command|option):? '?([^'\s]+)", message)):
+        find_hint = _command_hint if unknown[1] == "command" else _option_hint
+        message = f"{message.removesuffix('.')}{find_hint(unknown[2], context)}"
+    return f"dsgd: {message} (see {getattr(context, 'command_path', 'dsgd')} --help)"
+
+
+def _command_hint(word: str, context: Any) -> Hint:
+    return hint_for(word, context.command.commands, [] if context.parent else rows_for("commands", word))
+
+
+def _option_hint(word: str, context: Any) -> Hint:
+    """Return the option that a word stands for or, for a command that trains, the setting."""
+    options = [name for option in context.command.get_params(context) for name in option.opts if name[0] == "-"]
+    rows = [row._replace(ours=row.ours.removesuffix(" {}")) for row in option_rows(word, options)]
+    if context.command.name in TRAINING:
+        from dsgd.training.settings.hints import key_hint  # too slow for `dsgd --help`
+        from dsgd.training.settings.run_arguments import Settings
+
+        key, settings = word.lstrip("-").replace("-", "_"), (*Settings.__annotations__, "backend", "checkpoint_every")
+        if key in settings:
+            return Hint(f"{key}=VALUE")
+        is_option = rows or same_word(word, options)
+        if not is_option and any(hint := key_hint(key, settings, "VALUE")):
+            return Hint(f"{hint.meant}=VALUE") if hint.meant in settings else hint
+    return hint_for(word, options, rows)
 
 
 class Command(TyperCommand):
@@ -121,13 +151,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if is_debugging() and isinstance(error, Exception):
             raise
         status, lines = told(error)
-        if status == 2:
-            from dsgd.cli.guesses import hint_lines
-
-            with suppress(Exception):  # a correction that fails must not hide the error
-                if hints := hint_lines(typer.main.get_command(app), typed, "\n".join(lines)):
-                    # An error's own hint knows only one setting, and may contradict the corrected command.
-                    lines = [*hints, *map(_without_settings_hint, lines)]
         output.say(*_user_frames(error), *map(for_command, lines), *version_advice(error))
         return status
 
@@ -155,12 +178,6 @@ def _user_frames(error: BaseException) -> list[str]:
     if in_function or trace.layer:
         return [*trace.frame_lines(), *trace.place_lines()]
     return []
-
-
-def _without_settings_hint(line: str) -> str:
-    from dsgd.training.settings.problems import hint_at
-
-    return line.replace(hint_at(line.meant), "") if isinstance(line, UnknownKey) and "=" in line.meant else line
 
 
 def _show_warnings_once() -> None:

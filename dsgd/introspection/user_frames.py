@@ -11,6 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dis import opname
+from functools import wraps
 from linecache import getline
 from pathlib import Path
 from traceback import StackSummary, extract_tb, format_exception, walk_stack
@@ -229,6 +230,17 @@ class ShortTraceback:
             # The cause shows what the short traceback leaves out: the line at which a library has raised it.
             error.__cause__ = original.with_traceback(_linked(_entries([original])[-1:]))
         error.__traceback__ = _linked(shown)
+
+
+def with_short_traceback[**P, T](function: Callable[P, T]) -> Callable[P, T]:
+    """Run a function in a `ShortTraceback`."""
+
+    @wraps(function)
+    def shortened(*values: P.args, **keywords: P.kwargs) -> T:
+        with ShortTraceback():
+            return function(*values, **keywords)
+
+    return shortened
 
 
 def _worker_traceback(chain: Sequence[BaseException]) -> list[str]:

@@ -80,7 +80,7 @@ def test_settings_are_those_of_a_run(small):
     assert changed.run == small(steps=2, optimizer={"momentum": 0.5})
     for wrong, meant in {"topolgy": "topology", "bakend": "backend"}.items():
         with pytest.raises(
-            TypeError, match=rf"^train\(\) got an unexpected argument '{wrong}'; did you mean dsgd.train\({meant}="
+            TypeError, match=rf"^train\(\) got an unexpected argument '{wrong}' .did you mean {meant}\?"
         ):
             dsgd.train(**{wrong: "ring"})
 

@@ -92,23 +92,6 @@ def test_loaded_runs_have_the_columns_that_trained_them(tmp_path):
     assert _settings(sorted(dsgd.load_runs(tmp_path), key=str)) == expected
 
 
-@pytest.mark.parametrize(
-    ("method", "keywords", "hint"),
-    [
-        ("plot", {"metric": "acc", "by": "n", "x": "epoch"}, "plot('test_accuracy', hue='n', x='epoch')?"),
-        ("plot", {"y": ["a", "b"], "logy": True}, "plot('a', 'b', log='y')?"),
-        ("tabulate", {"group_by": "n", "std": True}, "tabulate(..., rows='n', spread='std')?"),
-        ("tabulate", {"zzz": 1}, "expected one of rows, columns"),
-        ("summary", {}, "results.tabulate()"),
-    ],
-)
-def test_wrong_keywords_get_the_corrected_call(result, method, keywords, hint):
-    for found in [Results({Key(): ROWS}), *[result] * (method == "plot")]:
-        with pytest.raises(TypeError) as caught:
-            getattr(found, method)(**keywords)
-        assert hint in str(caught.value)
-
-
 @pytest.mark.slow
 def test_frames_offer_the_best_row(small, tmp_path):
     pytest.importorskip("pandas")

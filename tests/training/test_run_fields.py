@@ -95,7 +95,7 @@ def test_all_wrong_names_are_told_at_once():
     with pytest.raises(ConfigError) as caught:
         Run(topology="rign", optimizer="sdg", steps=3)
     assert [problem.partition(":")[0] for problem in caught.value.problems] == ["topology.graph", "optimizer"]
-    with pytest.raises(TypeError, match=r"got an unexpected argument 'step'; did you mean dsgd.Run\(steps=3\)\?$"):
+    with pytest.raises(TypeError, match=r"got an unexpected argument 'step' \(did you mean steps\?"):
         Run(step=3)
 
 

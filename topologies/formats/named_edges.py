@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 import unicodedata
 from collections import Counter
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from topologies.arguments import InputError
+from topologies.arguments import InputError, closest
 from topologies.sizes import MAX_EDGES, MAX_NODES, wrong_node_count
 
 if TYPE_CHECKING:
@@ -215,8 +214,8 @@ def positions(wanted: Sequence[str], known: Sequence[str], where: str) -> list[i
     index = {normalized(name): place for place, name in enumerate(known)}
     exact = {name: place for place, name in enumerate(known)}
     if missing := [name for name in wanted if normalized(name) not in index]:
-        close = difflib.get_close_matches(missing[0], known, n=1)
-        hint = f"did you mean {shown(close[0])!r}?" if close else f"it has {shown(', '.join(known))}"
+        close = closest(missing[0], known)
+        hint = f"did you mean {shown(close)!r}?" if close else f"it has {shown(', '.join(known))}"
         remedy = "the same names in graph and file" + ", or the file's in network.names" * (where == "the file")
         raise InputError(f"got no node {shown(missing[0])!r} in {where} ({hint}); expected {remedy}")
     places = [exact.get(name, index[normalized(name)]) for name in wanted]

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import KnobError, bad_value
+from dsgd.introspection.user_frames import with_short_traceback
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.train_run import named_backend
 from dsgd.storage.run_count import check_run_count, length_of
@@ -33,7 +34,6 @@ from dsgd.study.sweeps.tuning_job import (
 )
 from dsgd.training.run import Run
 from dsgd.training.settings.choices import completes_settings
-from dsgd.training.settings.guessed_calls import corrects_calls
 from dsgd.training.settings.parameters import without
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 
 @completes_settings
-@corrects_calls("dsgd.tune({grid}, {own})", Run)
+@with_short_traceback
 def tune(
     make: Run | Named[Run] | Mapping[str, Any] | Callable[..., Run] | None = None,
     *,
@@ -188,7 +188,7 @@ def _settings_grid(first: Any, settings: Mapping[str, Any], searched: Sequence[s
     """Return the grid of a tuning's settings. It always sweeps the seed, so that other seeds can replace that."""
     if isinstance(first, Named):
         first = runs_by_name("tune", first)
-    base, settings = split_arguments("tune", first, settings)
+    base, settings = split_arguments(tune, first, settings)
     for name in ("lr", *searched):
         if isinstance(settings.get(name), Iterator | tuple | set):
             settings[name] = [*settings[name]]

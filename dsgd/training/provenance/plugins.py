@@ -125,7 +125,7 @@ def files_of(references: Mapping[str, str]) -> list[tuple[Path, Parts]]:
         file, _, name = value.rpartition(":")
         if not (file.endswith(".py") and name.isidentifier()) or ".py:" in file:
             wanted = f"FILE.py:NAME of your code, such as {EXAMPLES[option]}"
-            raise ConfigError(f"--{option}: got {value!r}; expected {wanted}")
+            raise ConfigError(f"--{option}: got {value!r}; expected {wanted}; a built-in is {SETTINGS[option]}=NAME")
         path, parts = files.get(Path(file).resolve(), (Path(file), ()))  # a file with several parts runs once
         files[path.resolve()] = path, (*parts, (option, name))
     return [*files.values()]

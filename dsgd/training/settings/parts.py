@@ -131,7 +131,7 @@ def knob_readers(
     for key, value in given.items():
         at = dotted(path, str(key))
         if key not in knobs:
-            of_run = hasattr(kind, "describe") or path.partition(".")[0] in (*KINDS, "topology")
+            of_run = hasattr(kind, "describe") or path.partition(".")[0] in (*KINDS, "topology", "backend")
             cause = vars(kind).get(UNKNOWN_KEYS, "")
             readers[at] = partial(refuse_key, at, (*knobs, *also), name_of(kind), value, of_run, cause)
         else:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Union, get_args, get_o
 from dsgd.errors import ConfigError as ConfigError
 from dsgd.errors import InputError, MissingFile, Problem, UnknownKey, dotted, lacks_file, problems_of
 from dsgd.errors import one_line as one_line
-from dsgd.glossary import closest, same_word
+from dsgd.glossary import hint_for, option_rows
 from topologies.arguments import knob_of
 
 if TYPE_CHECKING:
@@ -73,12 +73,35 @@ def refuse_key(
         listed = "see dsgd run --help or help(dsgd.Run)"
     if cause:
         listed += f"; {cause}"
-    meant, note = "", ""
-    if of_run:
-        meant, note = _translated(path, value, allowed if key == path else (), part)
-    if not (meant or note):
-        meant = closest(key, allowed) or ""
-    raise ConfigError(UnknownKey(f"{path}: unknown key{hint_at(meant, note)}; {listed}").suggesting(meant))
+    from dsgd.training.settings.hints import key_hint  # reading results must not load the registry
+
+    hint = key_hint(path, allowed, value) if of_run else hint_for(key, allowed)
+    raise ConfigError(UnknownKey(f"{path}: unknown key{hint}; {listed}").suggesting(hint.meant))
+
+
+def check_keywords(function: str, keywords: Iterable[str], known: Collection[str]) -> None:
+    """Raise TypeError for the first keyword that a function lacks, with the one that may be meant."""
+    for keyword in keywords:
+        if keyword.partition(".")[0] in known:
+            continue
+        options = {f"--{name}": name for name in known}
+        rows = [row._replace(ours=options.get(row.name, "")) for row in option_rows(keyword, options)]
+        hint = hint_for(keyword, known, rows)
+        if not rows and "topology" in known:  # the function takes a run's settings
+            from dsgd.training.settings.hints import key_hint
+
+            hint = key_hint(keyword, known)
+            hint = hint._replace(meant=" or ".join(map(_as_keyword, hint.meant.split(" or "))))
+        raise TypeError(f"{function}() got an unexpected argument {keyword!r}{hint}")
+
+
+def _as_keyword(key: str) -> str:
+    """Write a dotted key as `Run` takes it, such as `optimizer={'momentum': ...}`."""
+    keyword, *inner = key.split(".")
+    value = "..."
+    for name in reversed(inner):
+        value = f"{{{name!r}: {value}}}"
+    return f"{keyword}={value}" if inner else keyword
 
 
 def refuse_type(given: Any, hint: Any, path: str) -> NoReturn:
@@ -109,9 +132,11 @@ def choice(allowed: Iterable[str], given: Any, path: str, also: str = "") -> str
     if not isinstance(given, str):
         refuse(path, f"got {shown(given)}; expected a name, one of {listed}")
     if given not in allowed:
-        meant, note = meant_name(given, allowed, path)
-        problem = Problem(f"{path}: got {shown(given)}{hint_at(meant, note)}; expected one of {listed}")
-        raise ConfigError(problem.suggesting(meant))
+        from dsgd.training.settings.hints import name_hint
+
+        hint = name_hint(path, allowed, given)
+        problem = Problem(f"{path}: got {shown(given)}{hint}; expected one of {listed}")
+        raise ConfigError(problem.suggesting(hint.meant))
     return given
 
 
@@ -142,34 +167,3 @@ def shown(given: Any) -> str:
     spelled = {True: "true", False: "false"}[given] if isinstance(given, bool) else repr(given)
     text = "null" if given is None else spelled
     return text if len(text) <= LONGEST else f"{text[: LONGEST - 3]}..."
-
-
-def meant_name(given: str, allowed: Collection[str], path: str) -> tuple[str, str]:
-    """Return the name or the setting that may be meant, and else a note on the given name. Either may be empty."""
-    meant, note = _translated(re.sub(r"(\[\d+\])?(\.name)?$", "", path), given)
-    if (name := meant.partition("=")[2]) in allowed:
-        return name, ""
-    if same := same_word(given, allowed):
-        return same, ""
-    if meant or note:
-        return meant, note
-    return closest(given, allowed) or "", ""
-
-
-def hint_at(meant: str, note: str = "") -> str:
-    if meant:
-        return f" (did you mean {meant}?)"
-    return f" ({note.removesuffix('.')})" if note else ""
-
-
-def _translated(key: str, value: Any, keys: Iterable[str] = (), component: str = "") -> tuple[str, str]:
-    """Return a wrong setting of a `component` in dsgd's spelling, and the notes on it. Either may be empty."""
-    from dsgd.training.settings.guesses import Translation, flattened
-
-    if not key[:1].islower():
-        return "", ""
-    plain = (str, int, float)
-    guessed = {at: str(one) if isinstance(one, plain) else "..." for at, one in flattened({key: value}).items()}
-    translation = Translation(guessed, keys, base={key.rpartition(".")[0]: component} if component else None)
-    is_corrected = translation.settings != guessed and not translation.unknown
-    return " ".join(translation.words()) if is_corrected else "", " ".join(translation.notes)

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dsgd.errors import InputError, bad_value
-from dsgd.glossary import rows_for
+from dsgd.glossary import Hint, rows_for
 from dsgd.quantities import (
     BESIDE_METRICS,
     BEST,
@@ -269,8 +269,8 @@ def column_hint(runs: Collection[Sequence[Row]], column: str) -> str:
     names = {name for rows in runs for row in rows for name, one in row.items() if number_in(one) is not None}
     names |= {name.removesuffix("_mean_model") for name in names}
     for term in rows_for("columns", str(column)):
-        if term.ours in names:
-            return f" (did you mean {term.ours}?)"
+        if term.ours in (*names, "round", "seconds"):  # these two are derived on demand
+            return str(Hint(term.ours, term.note))
     return did_you_mean(column, sorted(names))
 
 

@@ -89,6 +89,7 @@ dsgd.tune(lr=[1, 2], param='lr')         | param      | did you mean search?
 dsgd.equivalence(repeats=2)              | repeats    | did you mean seeds?
 dsgd.train(n=2, steps=1).plot(ylog=True) | ylog       | did you mean log?
 dsgd.train(n=2, steps=1).plot('acc')     | acc        | did you mean test_accuracy?
+dsgd.train(n=2, steps=1).plot(x='rounds') | rounds    | did you mean round?
 dsgd.train(n=2, steps=1).accuracy        | accuracy   | result.history[-1]['test_accuracy_mean_model']
 from dsgd import Trainer                 | Trainer    | dsgd.train(
 topologies.ring(8)                       | ring       | Topology('ring', n)

@@ -64,7 +64,7 @@ class Footprint:
         held: The part of the total that exists before the run starts: the data, and a user's module.
         guessed: What could not be tried, each with the reason.
         sent: The most that a worker sends in a step, twins included. An all-reduce counts as a ring all-reduce.
-        checkpoint: The size of a checkpoint of the whole run. It is 0, like `sent`, if the step could not be tried.
+        checkpoint: The size of a checkpoint of the whole run. It is 0, like `sent`, unless the whole step was tried.
     """
 
     parts: dict[str, int]
@@ -174,8 +174,9 @@ def footprint_of(
         certain=round(state_bytes + worker.ensemble),
         held=round(held),
         guessed=tuple(guessed),
-        sent=round(_sent_bytes(worker, course)),
-        checkpoint=round(_checkpoint_bytes(worker, course)),
+        # The default that stands in for a custom component has other messages and another state.
+        sent=0 if not_tried else round(_sent_bytes(worker, course)),
+        checkpoint=0 if not_tried else round(_checkpoint_bytes(worker, course)),
     )
 
 

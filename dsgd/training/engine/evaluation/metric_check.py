@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import warnings
 from bdb import BdbQuit
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -14,10 +13,9 @@ from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.ensemble.rng import normal_rows
 from dsgd.ensemble.threads import side_by_side
-from dsgd.errors import KnobError, UserError
-from dsgd.introspection.purity import is_pure
+from dsgd.errors import KnobError
 from dsgd.introspection.user_frames import place_of
-from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split, Values
+from dsgd.metrics import Equivalence, Explained, Metric, Preconditioned, Smoothing, Snapshot, Split
 from dsgd.metrics.gradient_noise import GradientNoise
 from dsgd.metrics.metric import MetricTraits
 from dsgd.metrics.module_function import ModuleFunction
@@ -39,8 +37,6 @@ FEW = 2  # examples and replicas
 SPREAD = 0.01  # of the invented replicas, relative to the parameters
 # They need replicas that differ, or an optimizer's history.
 IDLE_AT_START = (Equivalence, Explained, Smoothing, Preconditioned)
-# Errors that the numbers of a trained model would hardly mend, unlike a division by a count that is still 0
-OF_CODE = (NameError, AttributeError, TypeError, ImportError, RuntimeError, UserError)
 
 
 def untried(run: Run, at_start: Sequence[Metric]) -> list[int]:
@@ -53,18 +49,16 @@ def untried(run: Run, at_start: Sequence[Metric]) -> list[int]:
         if any(metric is one for one in at_start) and not isinstance(metric, IDLE_AT_START):
             continue
         if is_built_in(type(metric)):
-            needed = not tested or isinstance(metric, Optimum)  # whose problem may have no minimum
-        else:  # gauges come from a step
-            needed = _has_own_trial(metric) or (is_pure(metric) and not declared(MetricTraits, metric).reads_gauges)
-        if needed:
+            if not tested or isinstance(metric, Optimum):  # whose problem may have no minimum
+                places.append(place)
+        elif _has_own_trial(metric):  # another call may leave a trace: it may count its calls, print or write files
             places.append(place)
     return places
 
 
 def _has_own_trial(metric: Metric) -> bool:
     """True if the metric's author says how it is tried. What it inherits from dsgd may call its code, or miss it."""
-    kind = type(metric)
-    return is_built_in(kind) or any("try_out" in vars(base) and not is_built_in(base) for base in kind.__mro__)
+    return any("try_out" in vars(base) and not is_built_in(base) for base in type(metric).__mro__)
 
 
 def try_metrics(simulation: Simulation, world: World, places: Sequence[int], taken: Collection[str]) -> None:
@@ -80,33 +74,18 @@ def try_metrics(simulation: Simulation, world: World, places: Sequence[int], tak
         KnobError: A metric fails.
     """
     run, taken = simulation.run, {"lr", "bytes_sent", *taken, *progress_columns(simulation.run, 0)}
-
-    def attempt(metric: Metric, call: Callable[[Snapshot], Values], few: bool) -> Exception | None:
+    for place in places:
+        metric = run.metrics[place]
+        trial = declared(MetricTraits, metric).try_out or metric
         # One thread, since these blocks hold a lock that the kernels' threads might wait for
         with side_by_side(1), drawing(0, simulation.data.train.y.device), filtered_warnings("ignore"):
             try:
-                snapshot = _invented(simulation, world, metric, few)
-                taken.update(columns_of(metric, call(snapshot), taken))
+                snapshot = _invented(simulation, world, metric)
+                taken.update(columns_of(metric, trial(snapshot), taken))
             except BdbQuit:
                 raise
             except Exception as error:
-                return error
-        return None
-
-    for place in places:
-        metric = run.metrics[place]
-        vouched = _has_own_trial(metric)
-        # Nobody promised that two examples, two replicas and step 0 are enough, and a GPU forgives no wrong index.
-        few = vouched or not simulation.data.train.y.is_cuda
-        error = attempt(metric, declared(MetricTraits, metric).try_out or metric, few)
-        if error and few and not vouched:
-            error = attempt(metric, metric, few=False)
-        if error is None:
-            continue
-        if vouched or (isinstance(error, OF_CODE) and "linalg" not in str(error)):
-            raise refusal(place, metric, error) from error
-        remedy = "if it needs a trained model, give it a method try_out(snapshot) that returns {}"
-        warnings.warn(f"metrics[{place}]: {_got(metric, error)}, and may fail later too; {remedy}", stacklevel=2)
+                raise refusal(place, metric, error) from error
 
 
 def refusal(place: int, metric: Metric, error: Exception) -> KnobError:
@@ -125,12 +104,12 @@ def _got(metric: Metric, error: Exception) -> str:
     return f"got {name}, which fails before step 1 ({cause}{where})"
 
 
-def _invented(simulation: Simulation, world: World, metric: Metric, few: bool) -> Snapshot:
-    """Return a snapshot with replicas around the first one here; `few` of all, or as large as the run's last."""
+def _invented(simulation: Simulation, world: World, metric: Metric) -> Snapshot:
+    """Return a snapshot with a few examples, and a few replicas around the first one here."""
     import torch
 
     run, traits = simulation.run, declared(MetricTraits, metric)
-    n = min(FEW, run.n) if few else run.n
+    n = min(FEW, run.n)
     start = snapshot_here(simulation, world, range(n))
     row = start.params.matrix[:1]
     noise = normal_rows(row.new_empty(n, row.shape[1]), [(run.seed, j) for j in range(n)], "trial")
@@ -146,8 +125,6 @@ def _invented(simulation: Simulation, world: World, metric: Metric, few: bool) -
         losses=row.new_ones(n, 2, dtype=torch.float64) if traits.reads_losses else None,
         last=True,
     )
-    if not few:
-        return replace(snapshot, step=run.steps)
     # Copies, since a metric may change its examples in place after the last step
     train, test = (Split(split.x[:FEW].clone(), split.y[:FEW].clone()) for split in (start.train, start.test))
     shards, test_shards = (

@@ -11,9 +11,9 @@ from dsgd.declarations import declared
 from dsgd.ensemble.resources import available
 from dsgd.errors import MissingFile
 from dsgd.training.memory import Room, given_memory
-from dsgd.training.run import user_files
 from dsgd.training.settings.named_topology import blame_topology
 from dsgd.training.settings.problems import REFUSALS, ConfigError, collected, refused
+from dsgd.training.spec import user_files
 from dsgd.training.validation.failing_examples import finding_example
 from dsgd.training.validation.fit import check, check_fit, mixing
 from dsgd.training.validation.weightless import check_layout, layout_of, weightless

@@ -23,7 +23,7 @@ from dsgd.introspection.running_code import (
 from dsgd.training.provenance.fingerprint import lazy_readings, own_modules
 from dsgd.training.provenance.own_modules import ROOMS, Loader, Module, importable, module_of
 from dsgd.training.provenance.own_parts import custom_code
-from dsgd.training.run import Run
+from dsgd.training.spec import RunSpec
 
 
 @contextmanager
@@ -48,7 +48,7 @@ def _running_modules() -> list[Module]:
     return [module_of(name, file, source_of_module(name, file)) for name, file in files.items() if file]
 
 
-def settle_code(runs: Collection[Run], is_recorded: bool = True) -> None:
+def settle_code(runs: Collection[RunSpec], is_recorded: bool = True) -> None:
     """Read the user's code in these runs, before any of it is called.
 
     Raises:

@@ -17,7 +17,7 @@ from dsgd.backends.local import keep_freed_memory
 from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
 from dsgd.training import Run
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from .speed import advancing, timed
 from .workloads import Workload

@@ -20,8 +20,8 @@ from tempfile import TemporaryDirectory
 
 from dsgd import cli
 from dsgd.storage.run_index import INDEX
-from dsgd.study.run_store import read_requests
-from dsgd.study.sweeps.catalog import add_to_catalog
+from dsgd.sweeps.catalog import add_to_catalog
+from dsgd.sweeps.results.run_store import read_requests
 
 PAIRS = 5
 SIZES = (100, 1000)

@@ -27,7 +27,7 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet18
 from dsgd.training import Run, Task, simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from . import networks
 from .networks import CPU, Patches

@@ -27,7 +27,7 @@ from dsgd.ensemble.threads import side_by_side, torch_threads
 from dsgd.gossip import Local
 from dsgd.models import Cnn, ResNet20
 from dsgd.training import Run, Task
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from .probe import ResNet18
 from .workloads import Noise, Step

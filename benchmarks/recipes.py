@@ -34,8 +34,8 @@ from dsgd.gossip import Local
 from dsgd.metrics import Accuracy
 from dsgd.models import ResNet20
 from dsgd.training import Cosine, Run, Sgd, Task
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation, World
 
 from .modules import Small, accuracy_of_mean
 from .networks import CPU

@@ -29,9 +29,9 @@ from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
 from dsgd.metrics import Snapshot, StabilityEdge
 from dsgd.metrics.numerics.probe_loss import probe_losses
-from dsgd.study.equivalence.plan import MOST_LANCZOS_STEPS, TOLERANCE
-from dsgd.training.engine.evaluation.measuring import snapshot_here
-from dsgd.training.engine.simulation import Simulation
+from dsgd.sam_equivalence.plan import MOST_LANCZOS_STEPS, TOLERANCE
+from dsgd.training.evaluation.measuring import snapshot_here
+from dsgd.training.simulation import Simulation
 
 EXAMPLES, BATCH = 256, 32
 SHARPNESS = StabilityEdge(EXAMPLES, MOST_LANCZOS_STEPS, replicas=False, tolerance=TOLERANCE)

@@ -22,7 +22,7 @@ import torch
 from dsgd.backends.local import keep_freed_memory
 from dsgd.ensemble.threads import side_by_side, torch_threads
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from .loops import centralised, papers_loop, sparse_loop
 from .workloads import Step, Workload

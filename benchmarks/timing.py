@@ -17,12 +17,12 @@ from dsgd.ensemble.timesheet import Timesheet, begin_training
 from dsgd.gossip import Distributed
 from dsgd.gossip.distributed.transport import Gloo, listening_store, store_at
 from dsgd.training import Run
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from topologies import blocks
 
 HOST, TIMEOUT = "127.0.0.1", 60.0
 PAIRS, STEPS = 1000, 10
-TIMED_MODULES = ("dsgd.training.feed", "dsgd.gossip.distributed.communicator")
+TIMED_MODULES = ("dsgd.learning_task.feed", "dsgd.gossip.distributed.communicator")
 NOTHING = nullcontext()
 
 

@@ -21,7 +21,7 @@ from dsgd.backends.local import keep_freed_memory
 from dsgd.gossip import Distributed
 from dsgd.gossip.distributed.transport import Gloo, listening_store, store_at
 from dsgd.training import Run
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from .speed import advancing
 from .workloads import Step, Workload

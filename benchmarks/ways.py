@@ -27,8 +27,8 @@ from dsgd.gradients import Sam
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import TwoLayer
 from dsgd.training import Run, Task
-from dsgd.training.engine.evaluation.measuring import snapshot_here
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import snapshot_here
+from dsgd.training.simulation import Simulation
 from topologies import Static, Topology
 
 from .speed import advancing, simulation_of, timed

@@ -36,31 +36,31 @@ from dsgd._pickles import MovedModules
 from dsgd._version import __version__ as __version__
 
 if TYPE_CHECKING:
-    from dsgd.config import load_config as load_config
+    from dsgd.analysis.names import named as named
+    from dsgd.config_parsing import load_config as load_config
     from dsgd.errors import ConfigError as ConfigError
     from dsgd.errors import Diverged as Diverged
     from dsgd.errors import GpuError as GpuError
     from dsgd.errors import UserError as UserError
+    from dsgd.geometry import plot_landscapes as plot_landscapes
+    from dsgd.geometry import plot_spectra as plot_spectra
     from dsgd.gradients.torch_optimizer import Wrapped as Wrapped
     from dsgd.gradients.torch_optimizer import wrap as wrap
+    from dsgd.learning_task.task import Task as Task
     from dsgd.metrics import probe as probe
     from dsgd.quantities import quantity_of as quantity_of
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
-    from dsgd.study.analysis.loading import load_runs as load_runs
-    from dsgd.study.analysis.names import named as named
-    from dsgd.study.analysis.one_run import load as load
-    from dsgd.study.analysis.results import grid as grid
-    from dsgd.study.benchmark.call import benchmark as benchmark
-    from dsgd.study.equivalence.measure import equivalence as equivalence
-    from dsgd.study.geometry import plot_landscapes as plot_landscapes
-    from dsgd.study.geometry import plot_spectra as plot_spectra
-    from dsgd.study.sweeps.sweep import sweep as sweep
-    from dsgd.study.sweeps.tune import tune as tune
-    from dsgd.training.engine.loop import Result as Result
+    from dsgd.sam_equivalence.measure import equivalence as equivalence
+    from dsgd.settings.registry import register as register
+    from dsgd.sweeps.benchmark.call import benchmark as benchmark
+    from dsgd.sweeps.results.loading import load_runs as load_runs
+    from dsgd.sweeps.results.one_run import load as load
+    from dsgd.sweeps.results.results import grid as grid
+    from dsgd.sweeps.sweep import sweep as sweep
+    from dsgd.sweeps.tune import tune as tune
+    from dsgd.training.loop import Result as Result
     from dsgd.training.run import Run as Run
-    from dsgd.training.settings.registry import register as register
-    from dsgd.training.task import Task as Task
 
 
 _public = lazy(__name__)

@@ -5,38 +5,52 @@
 from collections.abc import Iterator
 from typing import Any, Literal, Protocol, Unpack, overload
 import numpy.typing as npt
-from dsgd.training.settings.run_arguments import AnySettings
+from dsgd.settings.run_arguments import AnySettings
 from collections.abc import Callable
 from collections.abc import Iterable
 from collections.abc import Mapping
 from collections.abc import Sequence
 from dsgd import algorithms as algorithms
+from dsgd import analysis as analysis
 from dsgd import backends as backends
+from dsgd import checks as checks
 from dsgd import cli as cli
-from dsgd import config as config
+from dsgd import config_parsing as config_parsing
 from dsgd import data as data
+from dsgd import data_arrays as data_arrays
 from dsgd import ensemble as ensemble
 from dsgd import gossip as gossip
 from dsgd import gradients as gradients
 from dsgd import introspection as introspection
+from dsgd import learning_task as learning_task
 from dsgd import metrics as metrics
 from dsgd import models as models
+from dsgd import optim as optim
 from dsgd import parallel as parallel
+from dsgd import provenance as provenance
 from dsgd import recording as recording
 from dsgd import reports as reports
+from dsgd import sam_equivalence as sam_equivalence
 from dsgd import selftest as selftest
+from dsgd import settings as settings
+from dsgd import stepping as stepping
 from dsgd import storage as storage
 from dsgd import study as study
+from dsgd import sweeps as sweeps
 from dsgd import training as training
 from dsgd._version import __version__ as __version__
 from dsgd.algorithms import Algorithm
+from dsgd.analysis.names import Named
+from dsgd.analysis.names import named as named
 from dsgd.backends import Backend
-from dsgd.config import load_config as load_config
+from dsgd.config_parsing import load_config as load_config
 from dsgd.data import Augmentation
 from dsgd.errors import ConfigError as ConfigError
 from dsgd.errors import Diverged as Diverged
 from dsgd.errors import GpuError as GpuError
 from dsgd.errors import UserError as UserError
+from dsgd.geometry import plot_landscapes as plot_landscapes
+from dsgd.geometry import plot_spectra as plot_spectra
 from dsgd.gossip.aggregation import Aggregation
 from dsgd.gossip.attacks.attack import Attack
 from dsgd.gossip.links import Links
@@ -44,56 +58,52 @@ from dsgd.gossip.strategies import Gossip
 from dsgd.gradients import Gradient
 from dsgd.gradients.torch_optimizer import Wrapped as Wrapped
 from dsgd.gradients.torch_optimizer import wrap as wrap
+from dsgd.learning_task.losses import Loss
+from dsgd.learning_task.pretraining import Pretraining
+from dsgd.learning_task.task import Array
+from dsgd.learning_task.task import Data
+from dsgd.learning_task.task import Task as Task
 from dsgd.metrics import Metric
 from dsgd.metrics import probe as probe
 from dsgd.models import Model
+from dsgd.optim.learning_rates import LearningRate
+from dsgd.optim.lr_scaling import LrScaling
+from dsgd.optim.optimizers import Optimizer
 from dsgd.quantities import quantity_of as quantity_of
 from dsgd.recording.timing import clock as clock
-from dsgd.study.analysis.loading import load_runs as load_runs
-from dsgd.study.analysis.names import Named
-from dsgd.study.analysis.names import named as named
-from dsgd.study.analysis.one_run import load as load
-from dsgd.study.analysis.results import Key
-from dsgd.study.analysis.results import Results
-from dsgd.study.analysis.results import grid as grid
-from dsgd.study.benchmark.call import benchmark as benchmark
-from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.plan import LR_FACTORS
-from dsgd.study.equivalence.plan import Rate
-from dsgd.study.geometry import plot_landscapes as plot_landscapes
-from dsgd.study.geometry import plot_spectra as plot_spectra
-from dsgd.study.sweeps.criteria import Compared
-from dsgd.study.sweeps.tuned import Tuned as Tuned
-from dsgd.training.engine.loop import Result as Result
-from dsgd.training.recipe.learning_rates import LearningRate
-from dsgd.training.recipe.losses import Loss
-from dsgd.training.recipe.lr_scaling import LrScaling
-from dsgd.training.recipe.optimizers import Optimizer
-from dsgd.training.recipe.pretraining import Pretraining
+from dsgd.sam_equivalence.found import Found
+from dsgd.sam_equivalence.plan import LR_FACTORS
+from dsgd.sam_equivalence.plan import Rate
+from dsgd.settings.early_stopping import EarlyStopping
+from dsgd.settings.registry import register as register
+from dsgd.settings.run_arguments import NamedAggregation
+from dsgd.settings.run_arguments import NamedAlgorithm
+from dsgd.settings.run_arguments import NamedAttack
+from dsgd.settings.run_arguments import NamedAugmentation
+from dsgd.settings.run_arguments import NamedGossip
+from dsgd.settings.run_arguments import NamedGradient
+from dsgd.settings.run_arguments import NamedLearningRate
+from dsgd.settings.run_arguments import NamedLinks
+from dsgd.settings.run_arguments import NamedLoss
+from dsgd.settings.run_arguments import NamedMetric
+from dsgd.settings.run_arguments import NamedModel
+from dsgd.settings.run_arguments import NamedNetworkProfile
+from dsgd.settings.run_arguments import NamedOptimizer
+from dsgd.settings.run_arguments import NamedPretraining
+from dsgd.settings.run_arguments import NamedSchedule
+from dsgd.settings.run_arguments import NamedTask
+from dsgd.settings.run_arguments import NamedTwin
+from dsgd.settings.twins import Twin
+from dsgd.sweeps.benchmark.call import benchmark as benchmark
+from dsgd.sweeps.criteria import Compared
+from dsgd.sweeps.results.loading import load_runs as load_runs
+from dsgd.sweeps.results.one_run import load as load
+from dsgd.sweeps.results.results import Key
+from dsgd.sweeps.results.results import Results
+from dsgd.sweeps.results.results import grid as grid
+from dsgd.sweeps.tuned import Tuned as Tuned
+from dsgd.training.loop import Result as Result
 from dsgd.training.run import Run as Run
-from dsgd.training.settings.early_stopping import EarlyStopping
-from dsgd.training.settings.registry import register as register
-from dsgd.training.settings.run_arguments import NamedAggregation
-from dsgd.training.settings.run_arguments import NamedAlgorithm
-from dsgd.training.settings.run_arguments import NamedAttack
-from dsgd.training.settings.run_arguments import NamedAugmentation
-from dsgd.training.settings.run_arguments import NamedGossip
-from dsgd.training.settings.run_arguments import NamedGradient
-from dsgd.training.settings.run_arguments import NamedLearningRate
-from dsgd.training.settings.run_arguments import NamedLinks
-from dsgd.training.settings.run_arguments import NamedLoss
-from dsgd.training.settings.run_arguments import NamedMetric
-from dsgd.training.settings.run_arguments import NamedModel
-from dsgd.training.settings.run_arguments import NamedNetworkProfile
-from dsgd.training.settings.run_arguments import NamedOptimizer
-from dsgd.training.settings.run_arguments import NamedPretraining
-from dsgd.training.settings.run_arguments import NamedSchedule
-from dsgd.training.settings.run_arguments import NamedTask
-from dsgd.training.settings.run_arguments import NamedTwin
-from dsgd.training.settings.twins import Twin
-from dsgd.training.task import Array
-from dsgd.training.task import Data
-from dsgd.training.task import Task as Task
 from pathlib import Path
 from topologies import NetworkProfile
 from topologies import Schedule

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Literal
 
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import DataSource, Digits
 from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
@@ -27,7 +28,6 @@ from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Model
 from dsgd.reports import log_log
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, at_most, between, caveats

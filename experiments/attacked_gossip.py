@@ -24,6 +24,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import DataSource, Digits, Dirichlet, FashionMnist, HeldOut
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy
@@ -31,7 +32,6 @@ from dsgd.models import Mlp, Model
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.training import Cosine, Run, Sgd, Task

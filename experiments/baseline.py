@@ -22,17 +22,17 @@ from math import log, prod
 from statistics import correlation
 from typing import TYPE_CHECKING, Any
 
+from dsgd.analysis.histories import History
 from dsgd.data import DataSource, Digits, Dirichlet, FashionMnist, Shards
 from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Explained, Metric, StabilityEdge
 from dsgd.models import Cnn, Mlp, Model
 from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look
+from dsgd.sam_equivalence.findings import interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
-from dsgd.study.analysis.histories import History
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats
-from dsgd.study.equivalence.findings import interval
 from dsgd.training import Cosine, Run, Sgd, Task
 
 if TYPE_CHECKING:

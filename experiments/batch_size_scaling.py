@@ -25,6 +25,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import History, Sample, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
 from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
@@ -34,8 +36,6 @@ from dsgd.reports import log_log
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Report, Results, Table
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import History, Sample, seeds_of
 from dsgd.study.claims import at_most, between
 from dsgd.training import Constant, Run, Task
 from topologies import GRAPHS, Static, Topology, stationary_consensus

@@ -24,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 
+from dsgd.analysis.histories import cell, judged, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, InputNoise
 from dsgd.gradients import Csam, Plain, Sam
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
@@ -31,7 +32,6 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import cell, judged, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
 from dsgd.training import Cosine, Run, Sgd, Task

@@ -24,16 +24,16 @@ from itertools import product
 from typing import Any
 
 from dsgd.algorithms import QgDsgdm
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import Cifar10, Crop, DataSource, Digits, FashionMnist, Flip, GroupedDirichlet, HeldOut
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Model, ResNet20
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import more_than
-from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
+from dsgd.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Multistep, Run, Sgd, Task
 
 question = "Does dsgd reach the published accuracies of the field's usual comparison, CIFAR-10 on a ring of 16?"

@@ -26,12 +26,12 @@ from functools import partial
 from math import ceil, log2
 from typing import Literal
 
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import Cifar10, Digits, Dirichlet, FashionMnist, Iid, LongTail
 from dsgd.gradients import Gradient, ImbSam, Plain, Sam
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Gauges
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_own_split, check_replaced, check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats, more_than

@@ -20,14 +20,14 @@ from itertools import product
 from statistics import fmean
 
 import topologies
+from dsgd.analysis import histories
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import NoData
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_replicas
 from dsgd.study.claims import more_than

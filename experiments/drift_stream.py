@@ -27,14 +27,14 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, EmergingClasses, FashionMnist
 from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Drift
 from dsgd.models import Cosine, Mlp, Model, ResNet18
 from dsgd.statistics import Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import changed, check_own_split, check_replaced, check_shared_batch
 from dsgd.study.splits import own_split

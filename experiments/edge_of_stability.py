@@ -28,6 +28,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import median, quantiles
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import History, one_a_seed, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, Iid, NoData, Regression, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.gradients import Gradient, Plain, Sam, Ssam, Usam
@@ -37,8 +39,6 @@ from dsgd.models import Mlp, QuadraticRegression
 from dsgd.reports import Series, curves
 from dsgd.statistics import Kind
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import History, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats, less_than

@@ -22,6 +22,8 @@ from functools import partial
 from statistics import median
 from typing import Literal
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import median_curve, one_a_seed, ratios, reach, squared_mean
 from dsgd.data import ByLabel, Cifar10, DataSource, Digits, Partition, Shards
 from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
@@ -31,8 +33,6 @@ from dsgd.reports import log_log
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Report, Results, Table, grid, parts
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import median_curve, one_a_seed, ratios, reach, squared_mean
 from dsgd.study.claims import at_least, at_most, between
 from dsgd.training import Constant, LearningRate, Multistep, Run, Scratch, Task
 from topologies import Static, Topology

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field, replace
 from math import log
 from typing import TYPE_CHECKING, Any
 
+from dsgd.analysis.histories import History
 from dsgd.data import DataSource, Digits, FashionMnist
 from dsgd.errors import bad_value
 from dsgd.gradients import WeightDiversity
@@ -29,14 +30,13 @@ from dsgd.metrics import Accuracy, Consensus, Explained, Regulariser, StabilityE
 from dsgd.models import Cnn, Mlp, Model
 from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look, plain_log_ticks
+from dsgd.sam_equivalence.findings import interval
+from dsgd.sam_equivalence.plan import Plan
+from dsgd.settings.twins import twin_name
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
-from dsgd.study.analysis.histories import History
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, at_most, between, caveats, less_than
-from dsgd.study.equivalence.findings import interval
-from dsgd.study.equivalence.plan import Plan
 from dsgd.training import Cosine, Run, Sgd, Task
-from dsgd.training.settings.twins import twin_name
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

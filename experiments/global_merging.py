@@ -26,13 +26,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from dsgd.analysis.histories import Sample, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, Consensus, Curvature, Merging
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import Sample, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
 from dsgd.study.claims import at_least, at_most, between, caveats, less_than, more_than

@@ -27,14 +27,14 @@ from itertools import product
 from statistics import median
 from typing import Literal
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import one_a_seed, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
 from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Consensus, Smoothing
 from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between, caveats, less_than

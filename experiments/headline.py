@@ -25,6 +25,7 @@ from functools import partial
 from statistics import median
 from typing import Any
 
+from dsgd.analysis.histories import History, first_crossing, seeds_of
 from dsgd.data import Cifar10, Digits, FashionMnist, Resized, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.metrics import Accuracy, HeadCurvature, RunningLoss, Uncertainty
@@ -34,7 +35,6 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, Verdicts, grid, parts
-from dsgd.study.analysis.histories import History, first_crossing, seeds_of
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, between, less_than, more_than
 from dsgd.training import Grouped, Multistep, Run, Task

@@ -29,6 +29,7 @@ from itertools import product
 from statistics import fmean
 from typing import Any
 
+from dsgd.analysis.histories import History, first_crossing, judged, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, HeldOut
 from dsgd.errors import bad_value
 from dsgd.gradients import Sam, WeightDiversity
@@ -38,10 +39,9 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import History, first_crossing, judged, seeds_of
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, between, more_than
-from dsgd.study.sweeps.tuning import Choice, choose_rate, scores_of
+from dsgd.sweeps.tuning import Choice, choose_rate, scores_of
 from dsgd.training import Cosine, Lamb, Run, Sgd, Task
 
 question = "At large batches, is D-SGD more accurate than centralized SGD, and why?"

@@ -18,17 +18,17 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from dsgd.analysis.histories import judged, seeds_of
 from dsgd.data import DataSource, Digits
 from dsgd.errors import bad_value
 from dsgd.gradients import Plain, WeightDiversity
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Model
+from dsgd.optim.optimizers import Optimizer
 from dsgd.reports import log_log
 from dsgd.statistics import Judged, Kind, shown
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import judged, seeds_of
 from dsgd.training import AdamW, Constant, Run, Sgd, Task
-from dsgd.training.recipe.optimizers import Optimizer
 
 question = "Is D-SGD with momentum, or with AdamW, average-direction SAM with that optimizer?"
 

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dsgd.analysis.histories import History, seeds_of
 from dsgd.data import DataSource, Digits, FashionMnist, HeldOut, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.gradients import Isotropic, WeightDiversity
@@ -36,7 +37,6 @@ from dsgd.reports.figures import INK, canvas, rendered
 from dsgd.reports.plots import add_legend, floats, legend_entries, look
 from dsgd.statistics import mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table
-from dsgd.study.analysis.histories import History, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists
 from dsgd.study.claims import at_least, at_most, between

@@ -24,6 +24,7 @@ from math import log
 from statistics import fmean
 from typing import Any
 
+from dsgd.analysis.histories import seeds_of
 from dsgd.data import Text
 from dsgd.data.builtin.text import TOGETHER
 from dsgd.errors import bad_value, check_least
@@ -32,7 +33,6 @@ from dsgd.models import Gpt
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_replicas
 from dsgd.study.claims import less_than

@@ -30,6 +30,8 @@ from typing import Any
 
 import numpy as np
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, NoData
 from dsgd.errors import bad_value, check_least
 from dsgd.gossip import Adaptive, Gossip, Once, Partial, Phases, Until
@@ -38,8 +40,6 @@ from dsgd.models import Mlp, Model, Quadratic, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_order, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between, caveats, less_than, more_than

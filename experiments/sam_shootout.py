@@ -30,6 +30,8 @@ from itertools import product
 from math import log
 from statistics import fmean
 
+from dsgd.analysis.histories import Sample, cell, one_a_seed, seeds_of
+from dsgd.analysis.ranks import rank_against_rank, rank_correlation, ranking, ranks_by_seed, same_order
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, HeldOut, LabelNoise
 from dsgd.errors import bad_value
 from dsgd.metrics import Accuracy, Consensus, Curvature, Sharpness, Uncertainty
@@ -37,13 +39,11 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.statistics import Interval, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import Sample, cell, one_a_seed, seeds_of
-from dsgd.study.analysis.ranks import rank_against_rank, rank_correlation, ranking, ranks_by_seed, same_order
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_replaced, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between, less_than, more_than
 from dsgd.study.splits import own_split
-from dsgd.study.sweeps.budgets import FACTORS, METHODS, OF_RING, TERMS, Knobs, Method, best_knobs, shown_knobs
+from dsgd.sweeps.budgets import FACTORS, METHODS, OF_RING, TERMS, Knobs, Method, best_knobs, shown_knobs
 from dsgd.training import Cosine, Run, Sgd, Task
 from topologies import Static, Topology
 
@@ -62,7 +62,7 @@ PLAIN_LRS = (0.003, 0.004, 0.006, 0.008, 0.01, 0.014, 0.02, 0.03, 0.04, 0.06, 0.
 HALF, AGAIN, RADIUS_0 = "SGD-half", "SGD-again", "random-0"
 RIVAL = Method("plain", 2, ())
 CONTROLS = {AGAIN: METHODS["SGD"], RADIUS_0: METHODS["random"]}  # with SGD's tuned learning rate, and the radius 0
-ALL = {**METHODS, HALF: RIVAL, **CONTROLS}  # dsgd.study.sweeps.budgets has the cost and radii of the METHODS
+ALL = {**METHODS, HALF: RIVAL, **CONTROLS}  # dsgd.sweeps.budgets has the cost and radii of the METHODS
 LEADING = ("SAM", "ASAM", "FisherSAM", "VaSSO", "SSAM")
 SCORES = {"ece_mean_model": 4, "nll_mean_model": 3, "lambda_max": 2, "hessian_trace": 1}  # and digits to show
 SCORES |= {"sharpness_ascent": 4, "sharpness_average": 5}

@@ -24,6 +24,7 @@ from math import ceil
 from typing import Any
 
 from dsgd.algorithms import MomentumTracking, QgDsgdm
+from dsgd.analysis.histories import judged, seeds_of
 from dsgd.data import DataSource, Digits, Dirichlet, FashionMnist, HeldOut, Iid
 from dsgd.errors import bad_value
 from dsgd.gossip.strategies import Repeated
@@ -33,9 +34,8 @@ from dsgd.reports import Series, curves
 from dsgd.reports.estimates import estimates
 from dsgd.statistics import Judged, mean_interval
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import judged, seeds_of
 from dsgd.study.claims import more_than
-from dsgd.study.sweeps.tuning import choose_rate, scores_of
+from dsgd.sweeps.tuning import choose_rate, scores_of
 from dsgd.training import Cosine, Run, Sgd, Task
 
 question = "With strongly skewed data, which algorithm is more accurate than D-SGD at the same number of gradients?"

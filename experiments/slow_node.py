@@ -27,6 +27,7 @@ from math import ceil, log2
 from statistics import fmean
 from typing import Any
 
+from dsgd.analysis.histories import History, seeds_of
 from dsgd.data import ByLabel, DataSource, Digits, Dirichlet, FashionMnist, HeldOut, Partition, Shards
 from dsgd.errors import bad_value, check_least
 from dsgd.gossip import links
@@ -37,11 +38,10 @@ from dsgd.reports.figures import rendered
 from dsgd.reports.paper import Panel, drawn
 from dsgd.reports.seconds import over_seconds
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import History, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.claims import at_least, between
-from dsgd.study.sweeps.criteria import criterion_of
-from dsgd.study.sweeps.tuning import Choice
+from dsgd.sweeps.criteria import criterion_of
+from dsgd.sweeps.tuning import Choice
 from dsgd.targets import SECONDS
 from dsgd.training import Run, Sgd, Task
 

@@ -27,6 +27,7 @@ from math import log
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from dsgd.analysis.histories import band, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist, LabelNoise
 from dsgd.ensemble import generator
 from dsgd.errors import bad_value
@@ -36,7 +37,6 @@ from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid, parts
-from dsgd.study.analysis.histories import band, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_shared_batch, warn_of
 from dsgd.study.claims import at_least, at_most, between, less_than

@@ -29,6 +29,8 @@ from itertools import product
 from statistics import fmean
 
 import topologies
+from dsgd.analysis import histories
+from dsgd.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, Dirichlet, FashionMnist, Iid
 from dsgd.ensemble import generator
 from dsgd.metrics import Accuracy, Consensus, Curvature
@@ -36,8 +38,6 @@ from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import Series, curves
 from dsgd.statistics import rank_correlation
 from dsgd.study import Claim, Figure, Key, Report, Results, Table
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import History, Sample, one_a_seed, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, warn_of
 from dsgd.study.claims import between, caveats

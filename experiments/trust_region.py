@@ -29,6 +29,7 @@ from itertools import pairwise
 from math import log
 from statistics import fmean
 
+from dsgd.analysis.histories import History, Sample, mean, seeds_of
 from dsgd.data import Text
 from dsgd.data.builtin.text import DOMAINS
 from dsgd.errors import bad_value
@@ -37,7 +38,6 @@ from dsgd.metrics import Consensus, Gauges, Perplexity
 from dsgd.models import Model, NeuralLm, Transformer
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Key, Measured, Report, Results, Table, grid
-from dsgd.study.analysis.histories import History, Sample, mean, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_shared_batch
 from dsgd.study.claims import at_least, at_most, between, caveats

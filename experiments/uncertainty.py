@@ -29,13 +29,13 @@ from itertools import product
 from math import log2
 from statistics import median
 
+from dsgd.analysis import histories
+from dsgd.analysis.histories import History, seeds_of
 from dsgd.data import Cifar10, DataSource, Digits, FashionMnist
 from dsgd.metrics import Accuracy, Consensus, Uncertainty
 from dsgd.models import Mlp, Model, ResNet18
 from dsgd.reports import curves
 from dsgd.study import Claim, Figure, Judged, Key, Measured, Report, Results, Table
-from dsgd.study.analysis import histories
-from dsgd.study.analysis.histories import History, seeds_of
 from dsgd.study.answers import Verdicts
 from dsgd.study.checks import check_lists, check_own_split, check_replicas, warn_of
 from dsgd.study.claims import at_least, at_most, between

@@ -19,8 +19,8 @@ from dsgd.backends.ray_actors import Actors, Needs
 from dsgd.backends.supervisor import supervise
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.optim.optimizers import AdamW, Sgd
 from dsgd.storage.run_folder import read_ensemble, read_history
-from dsgd.training.recipe.optimizers import AdamW, Sgd
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, Kept, Seen, patient_terms
 from tests.helpers.hosts import PATIENT

@@ -12,7 +12,8 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd.config.checks import check_backend
+from dsgd.backends.preflight import check_backend
+from dsgd.checks.fit import rehearse
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.channels_last import prefers_channels_last
 from dsgd.ensemble.kernels.criteria import cross_entropy, is_fixed
@@ -20,14 +21,13 @@ from dsgd.ensemble.kernels.module_copies import embeds_tokens, is_capturable
 from dsgd.errors import ConfigError, KnobError
 from dsgd.gradients import Estimate
 from dsgd.gradients.gradient import GradientTraits
-from dsgd.training.engine.loop import complete
-from dsgd.training.validation.fit import rehearse
+from dsgd.training.loop import complete
 
 ROOT = Path(dsgd.__file__).parents[1]
 FOREIGN = {  # attributes of objects that are no parts, with the name of a trait
     ("dsgd/storage/files.py", "size"),  # of an error
-    ("dsgd/study/analysis/names.py", "name"),  # of any swept object, such as a networkx graph
-    ("dsgd/training/provenance/own_modules.py", "__file__"),  # of any imported module
+    ("dsgd/analysis/names.py", "name"),  # of any swept object, such as a networkx graph
+    ("dsgd/provenance/own_modules.py", "__file__"),  # of any imported module
 }
 
 

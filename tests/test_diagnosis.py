@@ -13,8 +13,8 @@ import dsgd
 from dsgd.cli.results.sweep_tables import csv_of_runs
 from dsgd.diagnosis import FLEW_APART, ROSE, STALLED, diagnose, diagnose_folder
 from dsgd.reports.run import cards
+from dsgd.stepping.modifiers.aggregation import check_aggregation
 from dsgd.storage.run_record import read_record
-from dsgd.training.modifiers.aggregation import check_aggregation
 from tests.helpers.node_loops import example
 
 LOSS, REMEDY = "train_loss_mean_model", "algorithm=adapt_then_combine"

@@ -16,7 +16,7 @@ from typer.main import get_command
 
 import dsgd
 from dsgd.cli import app
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.study.runner import find_study
 
 ROOT = Path(__file__).parents[1]

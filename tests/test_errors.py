@@ -9,7 +9,7 @@ import pytest
 
 import dsgd
 from dsgd.cli.options import as_options
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from dsgd.errors import ConfigError, GpuError, InputError, KnobError, UnknownKey, UserError, lacks_file
 from topologies.arguments import about
 
@@ -22,10 +22,10 @@ ALLOWED = {
     "dsgd/ensemble/resources.py": "the allocators' words",
     "dsgd/storage/safe_yaml.py": "YAML's words",
     "dsgd/storage/snapshots.py": "safetensors' words",
-    "dsgd/training/engine/evaluation/metric_check.py": "torch's words",
-    "dsgd/training/validation/fit.py": "torch's words",
-    "dsgd/training/validation/weightless.py": "torch's words",
-    "dsgd/training/settings/problems.py": "the words of a user's component",
+    "dsgd/training/evaluation/metric_check.py": "torch's words",
+    "dsgd/checks/fit.py": "torch's words",
+    "dsgd/checks/weightless.py": "torch's words",
+    "dsgd/settings/problems.py": "the words of a user's component",
     "dsgd/introspection/user_frames.py": "a file's name",
     "dsgd/storage/files.py": "a file's name",
 }

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from dsgd.backends.local import LocalBackend
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.storage.run_folder import read_ensemble, read_history
 from tests.helpers.driven import BRIEFLY, KEPT, STRUCK, TO_PLACE, Driven
 from tests.helpers.hosts import LOCKED, PATIENT, Cluster, hosts, why_none

@@ -15,9 +15,19 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[1]
 HEAVY = {"torch", "ray", "matplotlib", "sklearn", "jinja2", "cvxpy"}
 COMPILER = {"torch._dynamo", "sympy"}  # of torch: a second and more
-PACKAGES = ("algorithms", "backends", "config", "data", "ensemble.kernels", "gossip", "gradients", "metrics", "models")
+PACKAGES = (
+    "algorithms",
+    "backends",
+    "config_parsing",
+    "data",
+    "ensemble.kernels",
+    "gossip",
+    "gradients",
+    "metrics",
+    "models",
+)
 SCIPY = {"scipy.sparse", "scipy.stats"}  # a table's intervals need only scipy.special
-TRAINING = SCIPY | {"torch", "networkx", "dsgd.training.engine", "dsgd.training.run", "dsgd.study.runner"}
+TRAINING = SCIPY | {"torch", "networkx", "dsgd.training.loop", "dsgd.training.run", "dsgd.study.runner"}
 TRAINING |= {f"dsgd.{package}" for package in PACKAGES}
 ROOMS = """
 import importlib, pkgutil, dsgd.data, dsgd.models
@@ -26,7 +36,7 @@ for room in (dsgd.data, dsgd.models):
         importlib.import_module(module.name)
 """
 WITHOUT_TRAINING = """
-import dsgd.config, dsgd.training.engine.loop
+import dsgd.config_parsing, dsgd.training.loop
 from dsgd.cli import main
 assert main(["--help"]) == 0
 assert main(["--version"]) == 0

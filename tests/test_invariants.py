@@ -19,12 +19,12 @@ from dsgd.gradients.average_direction import AverageDirection
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.random_direction import RandomDirection
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Drift
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import OPTIMIZERS, AdamW, Sgd
+from dsgd.optim.optimizers import OPTIMIZERS, AdamW, Sgd
 from dsgd.training.run import Run
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.matrices import in_turn
 from topologies import Periodic, Permuted, RandomMatching, Static, Topology
@@ -206,7 +206,7 @@ def test_bytes_follow_the_sparsity_of_w(small):
 
 
 def test_divergence_is_named(small):
-    from dsgd.training.recipe.learning_rates import Constant
+    from dsgd.optim.learning_rates import Constant
 
     run = small(learning_rate=Constant(1e100), model=Mlp((8,), "relu"), steps=20)
     with pytest.raises(FloatingPointError, match=r"not finite after \d+ steps.*lower learning_rate.lr"):
@@ -214,7 +214,7 @@ def test_divergence_is_named(small):
 
 
 def test_divergence_is_named_though_nothing_is_measured(small):
-    from dsgd.training.recipe.learning_rates import Constant
+    from dsgd.optim.learning_rates import Constant
 
     with pytest.raises(FloatingPointError, match="not finite after 2 steps"):
         dsgd.train(small(learning_rate=Constant(1e100), model=Mlp((8,), "relu"), metrics=()))

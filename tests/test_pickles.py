@@ -20,7 +20,7 @@ FROZEN = sorted((ROOT / "tests" / "released").glob("*/folders/runs.pickle"))
 
 def test_each_path_of_the_table_imports_the_module_that_has_its_classes():
     assert {path: import_module(path).__name__ for path in MOVED} == MOVED
-    assert len(MOVED) <= 50
+    assert len(MOVED) <= 85
 
 
 def test_a_module_that_no_pickle_names_has_one_path():

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.training.engine.loop import Stopped
+from dsgd.training.loop import Stopped
 from tests.helpers.fleets import Forked, Keeping, Kept, Seen, in_processes
 
 ROOT = Path(dsgd.__file__).parents[1]

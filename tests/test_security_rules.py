@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dsgd.config import ConfigError, load, read
+from dsgd.config_parsing import ConfigError, load, read
 from dsgd.storage import run_folder
 from dsgd.storage.safe_yaml import MAX_BYTES, MAX_DEPTH, MAX_NODES, read_file
 from tests.helpers.commands import SMALL
@@ -82,7 +82,7 @@ def test_rule_3_they_are_bounded_before_anything_is_made_of_them(monkeypatch, tm
     def never(*_):
         raise AssertionError("validated")
 
-    monkeypatch.setattr("dsgd.config.read", never)
+    monkeypatch.setattr("dsgd.config_parsing.read", never)
     for text in ("# " + "x" * MAX_BYTES, nested(MAX_DEPTH + 2), f"[{'1,' * MAX_NODES}]"):
         (tmp_path / "a.yaml").write_text(text)
         with pytest.raises(ConfigError):

@@ -12,7 +12,7 @@ import torch
 import dsgd
 from dsgd.backends.supervisor import BackendError
 from dsgd.errors import InputError, KnobError
-from dsgd.study.sweeps import StudyError
+from dsgd.sweeps import StudyError
 from tests.backends.test_own_parts_elsewhere import STUDY
 from tests.helpers import planted_bugs as bugs
 from tests.helpers.waiting import DEADLINE

@@ -13,7 +13,7 @@ import numpy as np
 import torch
 
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from . import names_in
 from .loops import between_minus_one_and_one

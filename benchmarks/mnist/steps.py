@@ -12,7 +12,7 @@ import torch
 from dsgd.backends.local import keep_freed_memory
 from dsgd.gossip import Local
 from dsgd.training import Run
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 from ..speed import advancing, timed
 from ..workloads import Step

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     import numpy as np
     from torch import Tensor
 
-    from dsgd.training.engine.simulation import Simulation
+    from dsgd.training.simulation import Simulation
 
     from ..workloads import Step, Workload
 

@@ -11,9 +11,9 @@ from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from docs.extension.prose import markdown
 from dsgd.data.download import Downloadable
+from dsgd.settings.parts import TABLES
+from dsgd.settings.registry import KINDS
 from dsgd.training.run import PARTS
-from dsgd.training.settings.parts import TABLES
-from dsgd.training.settings.registry import KINDS
 from topologies.networks import Custom, Lan
 
 WRONG = (-1, 0, 1e12, "?", ())  # for any parameter with limits, one of them is outside

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from docs.extension.source import ROOT
+from dsgd.provenance.stored_configs import present_defaults
+from dsgd.settings.choices import settings_with
 from dsgd.storage.first_defaults import FILE as FIRST_DEFAULTS
-from dsgd.training.provenance.stored_configs import present_defaults
 from dsgd.training.run import Run
-from dsgd.training.settings.choices import settings_with
 
 PATH = ROOT / "dsgd" / "storage" / "later_settings.py"
-HEAD = '''"""Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
+HEAD = '''"""Lists of settings for code that cannot import `Run`. `make reference` writes them from settings/spec.py."""
 
 '''
 ROLES = {"LENGTHS": "length", "OF_EVALUATION": "evaluation", "OF_SINGLE_RUNS": "execution", "OF_MESSAGES": "messages"}

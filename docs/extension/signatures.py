@@ -1,6 +1,6 @@
 """Write the signatures that editors and type checkers see: of `Run`, and of the functions that take its settings.
 
-The settings come from training/spec.py, and a function's options from its definition. The stub spells out each keyword,
+The settings come from settings/spec.py, and a function's options from its definition. The stub spells out each keyword,
 because jedi does not read `Unpack`, and because an option may have the name of a setting.
 """
 
@@ -17,12 +17,12 @@ from docs.extension import source
 from docs.extension.source import ROOT, Function
 from dsgd.backends import BACKENDS
 from dsgd.recording.trackers import TRACKERS
-from dsgd.training.engine.observers import ObserverTraits
-from dsgd.training.settings.registry import KINDS
-from dsgd.training.settings.twins import ALL_TWINS
-from dsgd.training.spec import RunSpec
+from dsgd.settings.registry import KINDS
+from dsgd.settings.spec import RunSpec
+from dsgd.settings.twins import ALL_TWINS
+from dsgd.training.observers import ObserverTraits
 
-ARGUMENTS = ROOT / "dsgd" / "training" / "settings" / "run_arguments.py"
+ARGUMENTS = ROOT / "dsgd" / "settings" / "run_arguments.py"
 STUB = ROOT / "dsgd" / "__init__.pyi"
 FUNCTIONS = ("train", "sweep", "tune", "equivalence")
 UNPACKED = ("*arguments: Any", "_unpacked: object")
@@ -34,18 +34,18 @@ NAMES["NetworkProfile"] = NAMES.pop("Network")
 NAMES["Twin"] = list(ALL_TWINS)
 NAMES["Schedule"] += KINDS["graph"].table
 
-# For the names that the field's metadata `accepts` may use, beside those of training/spec.py.
+# For the names that the field's metadata `accepts` may use, beside those of settings/spec.py.
 IMPORTS = {
     "from collections.abc import Mapping",
     "from collections.abc import Sequence",
-    "from dsgd.training.task import Array",
-    "from dsgd.training.task import Data",
+    "from dsgd.learning_task.task import Array",
+    "from dsgd.learning_task.task import Data",
     "from torch import nn",
     "import networkx as nx",
 }
 
 ARGUMENTS_TEXT = '''\
-"""The arguments of `Run` as a type checker sees them. `make reference` writes them from training/spec.py."""
+"""The arguments of `Run` as a type checker sees them. `make reference` writes them from settings/spec.py."""
 # ruff: noqa: E501, I001, UP013
 # fmt: off
 
@@ -87,7 +87,7 @@ STUB_TEXT = """\
 from collections.abc import Iterator
 from typing import Any, Literal, Protocol, Unpack, overload
 import numpy.typing as npt
-from dsgd.training.settings.run_arguments import AnySettings
+from dsgd.settings.run_arguments import AnySettings
 {imports}
 
 # Unlike `list`, it admits a list of a narrower type. Unlike `Sequence`, it admits no tuple, which is not swept.
@@ -132,7 +132,7 @@ def arguments_module() -> str:
 def stub() -> str:
     """Return the stub of the package. It has no `__getattr__`, so that a misspelled name is an error."""
     imports = _setting_imports()
-    imports |= {f"from dsgd.training.settings.run_arguments import Named{kind}" for kind in _named_kinds()}
+    imports |= {f"from dsgd.settings.run_arguments import Named{kind}" for kind in _named_kinds()}
     options = set()
     overloads = []
     for name in FUNCTIONS:

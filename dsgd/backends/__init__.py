@@ -10,9 +10,9 @@ from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
 from dsgd.backends.ray_cluster import connected
-from dsgd.training.engine.loop import Keeper, Observer, Result
-from dsgd.training.engine.simulation import World
+from dsgd.training.loop import Keeper, Observer, Result
 from dsgd.training.run import Run
+from dsgd.training.simulation import World
 
 if TYPE_CHECKING:
     import torch

@@ -18,17 +18,17 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.changes import files_of
-from dsgd.data.conversion.labels import Array
 from dsgd.data.files.arrays import FileRows
 from dsgd.data.lazy.digest import read_data
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source
+from dsgd.data_arrays.conversion.labels import Array
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError
+from dsgd.learning_task.task import data_sources
+from dsgd.provenance.fingerprint import data_hashes
 from dsgd.storage.manifest import file_digest
-from dsgd.training.provenance.fingerprint import data_hashes
 from dsgd.training.run import Run
-from dsgd.training.task import data_sources
 from topologies.formats.files import version
 
 FILES, FILE_BYTES = 16_384, 2**28  # of each split, the most that is compared

@@ -35,11 +35,11 @@ from dsgd.platforms import on_windows
 from dsgd.storage.files import ASIDE
 from dsgd.storage.shards import PIECE, TensorBytes, Tensors, empty_like, header_of, in_file_order, map_tensors
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.engine.checkpoint_schedule import state_bytes
-from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
-from dsgd.training.engine.observers import asks_to_stop, stop_hooks
-from dsgd.training.engine.stacking import rate_and_noise_of
+from dsgd.training.checkpoint_schedule import state_bytes
+from dsgd.training.loop import Keeper, KeeperTraits, Observer, ObserverTraits, Result, complete
+from dsgd.training.observers import asks_to_stop, stop_hooks
 from dsgd.training.run import Run
+from dsgd.training.stacking import rate_and_noise_of
 
 if TYPE_CHECKING:
     from torch import Tensor

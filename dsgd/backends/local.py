@@ -18,12 +18,12 @@ from dsgd.ensemble.threads import side_by_side, usable_cores
 from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.introspection.user_frames import ShortTraceback
-from dsgd.training.engine.batched_runs import BatchedRuns, simulate_batch
-from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, simulate
-from dsgd.training.engine.simulation import Simulation, World
-from dsgd.training.engine.stacking import packs
+from dsgd.training.batched_runs import BatchedRuns, simulate_batch
+from dsgd.training.loop import Keeper, Observer, Result, Stopped, simulate
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation, World
+from dsgd.training.stacking import packs
 from topologies.arguments import about
 
 if TYPE_CHECKING:

@@ -28,9 +28,9 @@ from dsgd.ensemble.threads import on_cores, usable_cores
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import OtherModel
 from dsgd.platforms import blocking_interrupts, leave_signals_to_parent, on_windows
+from dsgd.provenance import plugins
+from dsgd.provenance.call_start import RunningCode
 from dsgd.storage.host import environment
-from dsgd.training.provenance import plugins
-from dsgd.training.provenance.call_start import RunningCode
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend

@@ -24,15 +24,15 @@ from dsgd.backends.ray_tasks import gpus_have_cuda, smallest_gpu, spread
 from dsgd.backends.recording import Recorded, RecordedGroup
 from dsgd.backends.session import Session, session_of
 from dsgd.backends.supervisor import BackendError, Terms, supervise
+from dsgd.checks.fit import check
 from dsgd.errors import bad_value, check_least
 from dsgd.platforms import needs_posix
-from dsgd.training.engine.loop import Keeper, Observer, Result, Stopped, complete
-from dsgd.training.engine.simulation import World
-from dsgd.training.engine.stacking import packs
+from dsgd.training.loop import Keeper, Observer, Result, Stopped, complete
 from dsgd.training.memory import fits_gpu, given_memory
 from dsgd.training.memory.room import in_bytes
 from dsgd.training.run import Run
-from dsgd.training.validation.fit import check
+from dsgd.training.simulation import World
+from dsgd.training.stacking import packs
 
 USABLE_MEMORY = 0.8  # of a GPU: the estimate leaves out CUDA's context, cuDNN's workspaces and fragmentation
 ANY_GPU = 2e9  # bytes; for a run that needs less, the cluster is not asked for the size of its GPUs

@@ -15,7 +15,7 @@ from dsgd.backends.ray_worker import ActorPlace as ActorPlace
 from dsgd.backends.ray_worker import RayRank
 from dsgd.backends.supervisor import BackendError, Place
 from dsgd.errors import bad_value
-from dsgd.training.engine.loop import Stopped
+from dsgd.training.loop import Stopped
 
 Placement = Literal["PACK", "SPREAD", "STRICT_PACK", "STRICT_SPREAD"]
 SHORTEST_WAIT = 1.0  # seconds for Ray to place actors for which there is room

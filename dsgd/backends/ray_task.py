@@ -23,7 +23,7 @@ from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged
 from dsgd.introspection.user_frames import PLACE
 from dsgd.storage.host import environment
-from dsgd.training.engine.loop import Result, Stopped
+from dsgd.training.loop import Result, Stopped
 
 LARGE_MESSAGE = 2**20  # bytes
 

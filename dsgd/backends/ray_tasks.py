@@ -26,7 +26,7 @@ from dsgd.backends.worker import hello
 from dsgd.backends.worker_output import read_output
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.torch_flags import TorchFlags
-from dsgd.training.provenance.plugins import carried
+from dsgd.provenance.plugins import carried
 
 SLIVER = 0.001  # of a GPU: it fits beside actors that share one
 

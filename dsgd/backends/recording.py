@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.backends.groups import Environment, Group, Outcome, Start
 from dsgd.metrics import Values
 from dsgd.storage.snapshots import own_leaves
-from dsgd.training.engine.loop import Observer, Result, complete
+from dsgd.training.loop import Observer, Result, complete
 from dsgd.training.run import Run
 
 if TYPE_CHECKING:

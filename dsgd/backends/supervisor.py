@@ -26,6 +26,7 @@ from dsgd.backends.transfer import ShardTraits, WorkerShards, send_state
 from dsgd.backends.worker import Carrier, Job, Outcome, Report, VersionError, check_versions, hello
 from dsgd.backends.worker_errors import origin_of, sentence_of
 from dsgd.backends.worker_output import OutputTraits
+from dsgd.checks.module_check import check_of
 from dsgd.declarations import declared
 from dsgd.ensemble.gpu_errors import PLAIN, gpu_error, is_assertion
 from dsgd.ensemble.state import with_tensors
@@ -33,13 +34,12 @@ from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import Diverged, GpuError, UserError
 from dsgd.introspection.user_frames import TRACE, ShortTraceback, mark_step
 from dsgd.models.model import ModelTraits
-from dsgd.training.engine.loop import Keeper, KeeperTraits, Observer, Result, Stopped
-from dsgd.training.engine.observers import asks_to_stop, stop_hooks
-from dsgd.training.engine.simulation import World
-from dsgd.training.provenance.call_start import RunningCode
-from dsgd.training.provenance.plugins import carried
+from dsgd.provenance.call_start import RunningCode
+from dsgd.provenance.plugins import carried
+from dsgd.training.loop import Keeper, KeeperTraits, Observer, Result, Stopped
+from dsgd.training.observers import asks_to_stop, stop_hooks
 from dsgd.training.run import Run
-from dsgd.training.validation.module_check import check_of
+from dsgd.training.simulation import World
 from topologies import blocks
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.005, 0.1  # seconds between two reports

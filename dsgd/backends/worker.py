@@ -42,13 +42,13 @@ from dsgd.metrics import Values
 from dsgd.storage.host import _device_name
 from dsgd.storage.shards import TensorBytes, Tensors, allocate, empty_like, shard_rows
 from dsgd.storage.shared import MARKER, Storage, StorageError
-from dsgd.training.engine.checkpoint_schedule import STEPS_BETWEEN_ASKING, state_bytes
-from dsgd.training.engine.gathering import share_of
-from dsgd.training.engine.loop import KeeperTraits, Result, Stopped, simulate
-from dsgd.training.engine.simulation import Simulation, World
-from dsgd.training.engine.twins.together import by_replica
+from dsgd.training.checkpoint_schedule import STEPS_BETWEEN_ASKING, state_bytes
+from dsgd.training.gathering import share_of
+from dsgd.training.loop import KeeperTraits, Result, Stopped, simulate
 from dsgd.training.memory import Room, given_memory
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation, World
+from dsgd.training.twins.together import by_replica
 
 if TYPE_CHECKING:
     import torch
@@ -511,8 +511,8 @@ def device_of(job: Job, me: int) -> Any:
 
 def versions() -> dict[str, str]:
     """Return the versions that must be equal on all workers for a run to give the same numbers."""
+    from dsgd.provenance.fingerprint import source_digest, torch_series
     from dsgd.storage import host
-    from dsgd.training.provenance.fingerprint import source_digest, torch_series
 
     installed = host.versions()
     packages = {name: installed[name] or "none" for name in ("numpy", "scipy", "networkx", "numba")}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dsgd.training.provenance.plugins import loaded
+from dsgd.provenance.plugins import loaded
 
 READER_OPTION = re.compile(r"(?<![\w.`(])(labels|tokens|classes|lazy|pad_id|limit)=(?:'(\w+)'|(\w*))")
 READER = re.compile(r" (in|to) the reader| in from_torch|(?<=give) the reader")

@@ -37,8 +37,8 @@ def configurations(incomplete: str) -> list[str]:
     """Complete YAML files and configuration keys."""
     from dataclasses import fields
 
-    from dsgd.config import BESIDE_RUN
-    from dsgd.config.short_forms import SHORT_KEYS
+    from dsgd.config_parsing import BESIDE_RUN
+    from dsgd.config_parsing.short_forms import SHORT_KEYS
     from dsgd.training.run import Run
 
     keys = [f"{key}=" for key in (*(f.name for f in fields(Run)), *SHORT_KEYS, *BESIDE_RUN)]
@@ -47,7 +47,7 @@ def configurations(incomplete: str) -> list[str]:
 
 def folders(incomplete: str) -> list[str]:
     """Complete the folders of runs, sweeps and studies in runs/, and other folders."""
-    from dsgd.study.run_store import kind_of
+    from dsgd.sweeps.results.run_store import kind_of
 
     inside = Path("runs").iterdir() if Path("runs").is_dir() else ()
     known = sorted(str(path) for path in inside if path.is_dir() and kind_of(path))

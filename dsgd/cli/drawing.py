@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dsgd.cli import output
-from dsgd.training.settings.problems import refuse
+from dsgd.settings.problems import refuse
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -75,8 +75,8 @@ def _option_hint(word: str, context: Any) -> Hint:
     options = [name for option in context.command.get_params(context) for name in option.opts if name[0] == "-"]
     rows = [row._replace(ours=row.ours.removesuffix(" {}")) for row in option_rows(word, options)]
     if context.command.name in TRAINING:
-        from dsgd.training.settings.hints import key_hint  # too slow for `dsgd --help`
-        from dsgd.training.settings.run_arguments import Settings
+        from dsgd.settings.hints import key_hint  # too slow for `dsgd --help`
+        from dsgd.settings.run_arguments import Settings
 
         key, settings = word.lstrip("-").replace("-", "_"), (*Settings.__annotations__, "backend", "checkpoint_every")
         if key in settings:
@@ -163,7 +163,7 @@ def _without_runtime_env(arguments: Sequence[str] | None) -> Iterator[Sequence[s
     if not own:
         yield arguments
         return
-    from dsgd.config.runtime_env import typed_runtime_env  # too slow for `dsgd --help`
+    from dsgd.config_parsing.runtime_env import typed_runtime_env  # too slow for `dsgd --help`
 
     with typed_runtime_env(own):
         yield [word for word in typed if word not in own]

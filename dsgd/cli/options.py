@@ -13,7 +13,7 @@ from dsgd.cli.plugins import config_file, load_plugins, with_code
 from dsgd.errors import ConfigError, InputError, problems_of
 
 if TYPE_CHECKING:
-    from dsgd.config.typed_settings import TypedSettings
+    from dsgd.config_parsing.typed_settings import TypedSettings
 
 
 def local_path(out: Path | None) -> Path | None:
@@ -100,8 +100,8 @@ def read_settings(
     words, has_code = [*(arguments or ())], (model, data, loss) != (None, None, None)
     if not words and not has_code:
         raise ConfigError("dsgd: Missing argument '[CONFIG] [key=value]...'. (see dsgd run --help)")
-    from dsgd.config import content_of
-    from dsgd.config.typed_settings import TypedSettings
+    from dsgd.config_parsing import content_of
+    from dsgd.config_parsing.typed_settings import TypedSettings
 
     file, content = "", dict[str, Any]()
     if words and not re.match(r"[\w.]+=", words[0]):

@@ -10,13 +10,13 @@ from typing import Any
 
 from dsgd.cli.output import say
 from dsgd.errors import ConfigError
-from dsgd.training.provenance.plugins import SETTINGS, files_of, loaded, options_for, part_name
+from dsgd.provenance.plugins import SETTINGS, files_of, loaded, options_for, part_name
 
 
 def load_plugins(files: Sequence[Path] | None) -> Sequence[Path] | None:
     """Run the plug-in files while the command line is parsed, so that later options know their parts."""
     if files:
-        from dsgd.config.plugins import load_plugin
+        from dsgd.config_parsing.plugins import load_plugin
 
         for file in files:
             load_plugin(file)
@@ -29,8 +29,8 @@ def load_code(model: str | None, data: str | None, loss: str | None, run_dir: Pa
     Raises:
         ConfigError: A value or its file is wrong, or the run in `run_dir` has another model or other data.
     """
-    from dsgd.config import content_of
-    from dsgd.config.plugins import check_plugins, load_plugin, uses_part
+    from dsgd.config_parsing import content_of
+    from dsgd.config_parsing.plugins import check_plugins, load_plugin, uses_part
 
     given = {"model": model, "data": data, "loss": loss}
     names = {}
@@ -54,7 +54,7 @@ def with_code(
     config: Mapping[str, Any], overrides: Sequence[str], model: str | None, data: str | None, loss: str | None
 ) -> list[str]:
     """Load the files of these three options; return the overrides, behind those that choose their parts."""
-    from dsgd.config.plugins import uses_part
+    from dsgd.config_parsing.plugins import uses_part
 
     names, choosing = load_code(model, data, loss), []
     overrides = typed_overrides(overrides)
@@ -103,8 +103,8 @@ def known_parts(file: str | Path | None, in_python: str, overrides: Sequence[str
         in_python: The call that does in Python what the command does.
         overrides: The block's overrides. Errors in the parts that they replace stay too.
     """
-    from dsgd.config import content_of
-    from dsgd.config.program_parts import program_parts
+    from dsgd.config_parsing import content_of
+    from dsgd.config_parsing.program_parts import program_parts
     from dsgd.storage.run_folder import EVENTS
 
     try:

@@ -19,7 +19,6 @@ from dsgd.data.builtin.river import River
 from dsgd.data.builtin.synthetic import Synthetic
 from dsgd.data.builtin.text import Text
 from dsgd.data.builtin.xor import Xor
-from dsgd.data.columns import Columns
 from dsgd.data.derived.emerging_classes import EmergingClasses
 from dsgd.data.derived.held_out import HeldOut
 from dsgd.data.derived.input_noise import InputNoise
@@ -28,7 +27,6 @@ from dsgd.data.derived.long_tail import LongTail
 from dsgd.data.derived.regression import Regression
 from dsgd.data.derived.resized import Resized
 from dsgd.data.derived.validation import Validated, ValidatedOn, with_validation
-from dsgd.data.examples import DataSet, DataSource, DataTraits, Examples
 from dsgd.data.files.arrays import Arrays
 from dsgd.data.files.libsvm import Libsvm
 from dsgd.data.files.table import Table
@@ -47,6 +45,8 @@ from dsgd.data.partition import (
 )
 from dsgd.data.preprocessing import Preprocessing
 from dsgd.data.sampling import Sampler, sampler
+from dsgd.data_arrays.columns import Columns
+from dsgd.data_arrays.examples import DataSet, DataSource, DataTraits, Examples
 
 DATASETS: dict[str, type[DataSource]] = {
     "digits": Digits,

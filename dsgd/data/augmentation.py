@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 import numpy as np
 
-from dsgd.data.examples import DataSet
+from dsgd.data_arrays.examples import DataSet
 from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import Row, generator, stream_key

@@ -10,9 +10,9 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dsgd.data.examples import DataSet, Examples
 from dsgd.data.groups import groups_of
 from dsgd.data.partition import ByColumn, Iid, IndexLists, Partition
+from dsgd.data_arrays.examples import DataSet, Examples
 
 # Every check of a run asks for them.
 _COLUMN_NAMES: WeakKeyDictionary[DataSet, dict[ByColumn, tuple[str, ...]]] = WeakKeyDictionary()

@@ -9,9 +9,9 @@ from weakref import WeakKeyDictionary
 
 import numpy as np
 
-from dsgd.data.columns import Array
-from dsgd.data.examples import DataSet, Labels
 from dsgd.data.partition import Partition
+from dsgd.data_arrays.columns import Array
+from dsgd.data_arrays.examples import DataSet, Labels
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value

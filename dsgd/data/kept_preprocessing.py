@@ -15,12 +15,7 @@ import numpy as np
 
 from dsgd.data.builtin.text import Text
 from dsgd.data.builtin.text_files import renumbered
-from dsgd.data.columns import Array
-from dsgd.data.conversion.spellings import LetterCase, plain_spelling
 from dsgd.data.derived.regression import Regression
-from dsgd.data.described import Column
-from dsgd.data.encoding import NO_ENCODING, Encoding, InputColumn, Scale
-from dsgd.data.examples import DataSet, DataSource, Examples
 from dsgd.data.files.libsvm import Libsvm
 from dsgd.data.files.table import Table
 from dsgd.data.files.table_advice import listed
@@ -28,7 +23,12 @@ from dsgd.data.files.table_columns import read_column
 from dsgd.data.files.table_files import FileColumns
 from dsgd.data.files.table_rows import table_inputs
 from dsgd.data.preprocessing import Preprocessing, preprocessing_of
-from dsgd.data.representatives import layers_of
+from dsgd.data_arrays.columns import Array
+from dsgd.data_arrays.conversion.spellings import LetterCase, plain_spelling
+from dsgd.data_arrays.described import Column
+from dsgd.data_arrays.encoding import NO_ENCODING, Encoding, InputColumn, Scale
+from dsgd.data_arrays.examples import DataSet, DataSource, Examples
+from dsgd.data_arrays.representatives import layers_of
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError
 

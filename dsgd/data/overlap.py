@@ -13,9 +13,9 @@ from statistics import median_low
 
 import numpy as np
 
-from dsgd.data.columns import Array
-from dsgd.data.examples import DataSet, Examples, Labels
-from dsgd.data.representatives import seeded_sample
+from dsgd.data_arrays.columns import Array
+from dsgd.data_arrays.examples import DataSet, Examples, Labels
+from dsgd.data_arrays.representatives import seeded_sample
 from dsgd.ensemble.kernels.arguments import Argument
 
 COMPARED_PAIRS = 32

@@ -6,9 +6,9 @@ from collections.abc import Sequence, Sized
 
 import numpy as np
 
-from dsgd.data.described import Column
-from dsgd.data.examples import DataSet
 from dsgd.data.files.table_files import column_spellings
+from dsgd.data_arrays.described import Column
+from dsgd.data_arrays.examples import DataSet
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.errors import one_line
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from dsgd.data.examples import Labels
 from dsgd.data.partition import Indices
+from dsgd.data_arrays.examples import Labels
 from dsgd.ensemble.rng import generator
 
 

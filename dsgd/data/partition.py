@@ -20,7 +20,7 @@ from topologies.formats.files import named
 from topologies.formats.texts import read_json
 
 if TYPE_CHECKING:
-    from dsgd.data.examples import Labels
+    from dsgd.data_arrays.examples import Labels
 
 Indices = npt.NDArray[np.int64]
 

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.data.adapters.frames import check_columns, column_names
-from dsgd.data.columns import Array
-from dsgd.data.conversion.values import read_input
-from dsgd.data.encoding import NO_ENCODING, Encoding
-from dsgd.data.examples import DataSet
 from dsgd.data.files.libsvm import libsvm_inputs
 from dsgd.data.files.table_rows import names_by_position, table_inputs
+from dsgd.data_arrays.columns import Array
+from dsgd.data_arrays.conversion.values import read_input
+from dsgd.data_arrays.encoding import NO_ENCODING, Encoding
+from dsgd.data_arrays.examples import DataSet
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.errors import InputError, bad_value
 

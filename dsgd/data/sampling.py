@@ -19,8 +19,8 @@ from topologies.arguments import about
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-    from dsgd.data.examples import Labels
     from dsgd.data.partition import Indices, Partition
+    from dsgd.data_arrays.examples import Labels
 
     Weights = npt.NDArray[np.float64]
     Epochs = dict[tuple[Key, ...], tuple[int, Indices]]

@@ -2,7 +2,7 @@
 
 Theorem 1 of Zhu et al. 2023 (arXiv 2306.02913) needs the replicas' covariance Xi. Here three deviation vectors carry
 Xi from step to step, each for a band of W's eigenvalues. The method is ours (docs/reference/equivalence.md), and
-its steps are in dsgd/training/engine/twins/baseline.py.
+its steps are in dsgd/training/twins/baseline.py.
 """
 
 from __future__ import annotations

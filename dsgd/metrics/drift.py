@@ -17,7 +17,7 @@ import numpy as np
 import topologies
 from dsgd.data.derived.drift import DRIFTS
 from dsgd.data.derived.stream import Session, Stream
-from dsgd.data.examples import DataSet, Examples, Inputs, Labels
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs, Labels
 from dsgd.ensemble.kernels.module_copies import copied, embeds_tokens
 from dsgd.errors import InputError, bad_value, check_least
 from dsgd.gradients.gradient import check_choice

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
-from dsgd.data.examples import InputTraits
-from dsgd.data.representatives import in_blocks, representatives
+from dsgd.data_arrays.examples import InputTraits
+from dsgd.data_arrays.representatives import in_blocks, representatives
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.check import EXAMPLES, works_in_float64
@@ -28,7 +28,7 @@ from dsgd.metrics.step_rule import StepRule
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-    from dsgd.data.examples import DataSet, Labels
+    from dsgd.data_arrays.examples import DataSet, Labels
 
 RECALIBRATION = 10_000  # training examples at most, in one pass
 NUMBERS_READ = 2**25  # of inputs, in one part of an evaluation: 222 images of 224 x 224 pixels

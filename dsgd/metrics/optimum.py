@@ -18,7 +18,7 @@ from dsgd.quantities import OPTIMUM_COLUMNS
 if TYPE_CHECKING:
     from torch import Tensor, nn
 
-    from dsgd.data.examples import DataSet
+    from dsgd.data_arrays.examples import DataSet
 
 
 @dataclass(frozen=True)

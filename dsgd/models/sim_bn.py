@@ -40,7 +40,7 @@ class SimBn:
     def build(self, shape: tuple[int, ...], classes: int) -> nn.Module:
         """Build a module from inputs (batch, *shape) to outputs (batch, classes).
 
-        `dsgd.training.task.module_for` sets the training inputs for the normalisation; until then there is one, of
+        `dsgd.learning_task.task.module_for` sets the training inputs for the normalisation; until then there is one, of
         ones.
         """
         return sim_bn(shape, self.width, classes)

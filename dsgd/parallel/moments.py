@@ -16,10 +16,10 @@ from torch.optim import Optimizer
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.state import Memory
 from dsgd.errors import KnobError, bad_value
+from dsgd.optim.torch_moments import has_buffer, moments_in, place_of, step_with
 from dsgd.parallel.optimizers import needs_closure
 from dsgd.parallel.replica import Replica, as_row, write
-from dsgd.training.recipe.torch_moments import has_buffer, moments_in, place_of, step_with
-from dsgd.training.settings.optimizer_state import MIXINGS
+from dsgd.settings.optimizer_state import MIXINGS
 
 
 def check_optimizer(optimizer: Optimizer | None, setting: str) -> None:

@@ -15,7 +15,7 @@ from dsgd.algorithms.traits import is_built_in, traits_of
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.ensemble.state import State, When
 from dsgd.errors import KnobError
-from dsgd.training.recipe.torch_optim import SOME_LR, small_layout
+from dsgd.optim.torch_optim import SOME_LR, small_layout
 from dsgd.training.run import Run
 
 STEPS = 3

@@ -9,8 +9,8 @@ from safetensors.torch import save_file
 
 from dsgd.errors import bad_value
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation
 
 
 def export(run: Run, folder: str | Path) -> None:

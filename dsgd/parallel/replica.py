@@ -16,8 +16,8 @@ from torch.optim import Optimizer
 from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.params import Layout, Params, Scaled
 from dsgd.errors import KnobError
+from dsgd.optim.optimizers import AdamW, Sgd
 from dsgd.parallel.optimizers import may_repeat_closure, needs_closure
-from dsgd.training.recipe.optimizers import AdamW, Sgd
 
 LARGE = 2**16  # the numbers of a tensor that is worth a message of its own
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
     from dsgd.ensemble.ledger import Ledger
     from dsgd.storage.run_folder import RunFolder
-    from dsgd.training.engine.simulation import World
+    from dsgd.training.simulation import World
 
 Write = Callable[["Path"], Mapping[str, Any]] | None  # see `save`
 

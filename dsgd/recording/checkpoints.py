@@ -33,7 +33,7 @@ from dsgd.storage.replica_files import unshared
 from dsgd.storage.shards import template_of
 from dsgd.storage.shared import SHARD, StorageError, StoredShards
 from dsgd.storage.snapshots import load_tensors, save_tensors
-from dsgd.training.engine.simulation import World
+from dsgd.training.simulation import World
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -6,10 +6,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from dsgd.backends import BACKENDS, Backend
+from dsgd.provenance.own_parts import described
+from dsgd.provenance.plugins import recorded
 from dsgd.recording.checkpointing import Keeping
 from dsgd.storage.run_folder import jsonable
-from dsgd.training.provenance.own_parts import described
-from dsgd.training.provenance.plugins import recorded
 from dsgd.training.run import Run
 
 RUNTIME_ENV = "runtime_env"  # a setting of Ray's backend that can run code, so no file holds it

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from dsgd.checks.constraints.baseline import uses_baseline
 from dsgd.declarations import declared
 from dsgd.gradients.gradient import GradientTraits
-from dsgd.training import modifiers
-from dsgd.training.constraints.baseline import uses_baseline
-from dsgd.training.provenance.own_parts import custom_code
-from dsgd.training.recipe.learning_rates import without_warmup
+from dsgd.optim.learning_rates import without_warmup
+from dsgd.provenance.own_parts import custom_code
+from dsgd.settings.length import interval_ends
+from dsgd.settings.twins import gradient_of
+from dsgd.stepping import modifiers
 from dsgd.training.run import Run
-from dsgd.training.settings.length import interval_ends
-from dsgd.training.settings.twins import gradient_of
 
 GIVEN_RATES = ("algorithm", "gossip", "gradient", "twins")  # the settings whose components get a `When`
 OTHER_EVALUATIONS = "without measure_every, the steps of the evaluations depend on the length of a short run"

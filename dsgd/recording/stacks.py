@@ -13,6 +13,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dsgd.backends.groups import Environment, Outcome, Start
+from dsgd.provenance.fingerprint import digest_of
+from dsgd.provenance.own_parts import mutable_parts
 from dsgd.recording.checkpoints import Checkpoint, generations, step_of
 from dsgd.recording.display.console import say
 from dsgd.recording.job import Config
@@ -26,8 +28,6 @@ from dsgd.recording.trackers import known_ids, write_ids
 from dsgd.storage.files import is_unwritten
 from dsgd.storage.mirror import mirror_of
 from dsgd.storage.run_folder import SUMMARY, WaitingRows
-from dsgd.training.provenance.fingerprint import digest_of
-from dsgd.training.provenance.own_parts import mutable_parts
 
 STACKED = "stacked"  # the event that names a run's stack
 SECONDS_BETWEEN_WRITES = 0.5  # of a stack's rows

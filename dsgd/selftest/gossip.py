@@ -7,7 +7,7 @@ from dsgd.gossip import Local
 from dsgd.gossip.mixing import mixed, neighbours
 from dsgd.selftest.findings import Finding, within
 from dsgd.selftest.small_runs import small_run
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from topologies import Static, Topology
 
 STEPS = 200

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.torch_flags import ROUNDING
 from dsgd.gossip import Local
 from dsgd.recording.train_run import train
-from dsgd.training.engine.simulation import Simulation
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation
 
 if TYPE_CHECKING:
     from torch import Tensor

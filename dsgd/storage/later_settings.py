@@ -1,4 +1,4 @@
-"""Lists of settings for code that cannot import `Run`. `make reference` writes them from training/spec.py."""
+"""Lists of settings for code that cannot import `Run`. `make reference` writes them from settings/spec.py."""
 
 LENGTHS = ("steps", "epochs", "seconds", "rounds", "tokens")
 OF_EVALUATION = ("measure_every", "snapshot_every", "metrics", "evaluation", "whole_rounds")

@@ -5,15 +5,8 @@ from typing import TYPE_CHECKING
 from dsgd._imports import lazy
 
 if TYPE_CHECKING:
-    from dsgd.study.analysis import histories as histories
-    from dsgd.study.analysis.loading import load_runs as load_runs
-    from dsgd.study.analysis.results import Key as Key
-    from dsgd.study.analysis.results import Measured as Measured
-    from dsgd.study.analysis.results import Results as Results
-    from dsgd.study.analysis.results import grid as grid
-    from dsgd.study.analysis.results import parts as parts
+    from dsgd.analysis import histories as histories
     from dsgd.study.answers import Verdicts as Verdicts
-    from dsgd.study.benchmark.verdict import Benchmark as Benchmark
     from dsgd.study.claims import at_least as at_least
     from dsgd.study.claims import at_most as at_most
     from dsgd.study.claims import between as between
@@ -37,11 +30,18 @@ if TYPE_CHECKING:
     from dsgd.study.runner import study_costs as study_costs
     from dsgd.study.runner import study_folder as study_folder
     from dsgd.study.splits import own_split as own_split
-    from dsgd.study.sweeps.sweep import sweep as sweep
-    from dsgd.study.sweeps.tune import Tuned as Tuned
-    from dsgd.study.sweeps.tuning import Choice as Choice
-    from dsgd.study.sweeps.tuning import choose_rate as choose_rate
-    from dsgd.study.sweeps.tuning import scores_of as scores_of
+    from dsgd.sweeps.benchmark.verdict import Benchmark as Benchmark
+    from dsgd.sweeps.results.loading import load_runs as load_runs
+    from dsgd.sweeps.results.results import Key as Key
+    from dsgd.sweeps.results.results import Measured as Measured
+    from dsgd.sweeps.results.results import Results as Results
+    from dsgd.sweeps.results.results import grid as grid
+    from dsgd.sweeps.results.results import parts as parts
+    from dsgd.sweeps.sweep import sweep as sweep
+    from dsgd.sweeps.tune import Tuned as Tuned
+    from dsgd.sweeps.tuning import Choice as Choice
+    from dsgd.sweeps.tuning import choose_rate as choose_rate
+    from dsgd.sweeps.tuning import scores_of as scores_of
 
 
 __getattr__ = lazy(__name__)

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from dsgd.analysis.histories import Sample, judged, not_supported
 from dsgd.statistics import Claim, Kind
-from dsgd.study.analysis.histories import Sample, judged, not_supported
-from dsgd.study.analysis.results import Measured
+from dsgd.sweeps.results.results import Measured
 
 Evidence = Measured | Sample | float
 

@@ -16,12 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from dsgd.errors import InputError, MissingFile
+from dsgd.provenance import plugins
 from dsgd.reports.figures import Figure
 from dsgd.statistics import Claim
 from dsgd.storage import run_folder
 from dsgd.storage.bundled import shipped_folder
 from dsgd.study.report import Table
-from dsgd.training.provenance import plugins
 
 if TYPE_CHECKING:
     from dsgd.training.run import Run
@@ -169,7 +169,7 @@ def study_folder(study: Study, preset: str | None = None, seed: int | None = Non
 
     Another seed than the preset's, or changed settings in `words`, give another folder.
     """
-    from dsgd.config.download import split_study_download
+    from dsgd.config_parsing.download import split_study_download
 
     name, settings = settings_of(study, preset)
     _, words = split_study_download(settings, words)

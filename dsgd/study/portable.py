@@ -27,7 +27,7 @@ from dsgd.storage.run_folder import (
     write_config,
     write_summary,
 )
-from dsgd.study.run_store import RESULTS, read_contents
+from dsgd.sweeps.results.run_store import RESULTS, read_contents
 
 FILE = "runs.jsonl"
 NOT_CARRIED = ("run_dir", "metrics")  # a path, and the last of the rows

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from dsgd.declarations import declared
 from dsgd.errors import InputError, bad_value
 from dsgd.introspection.user_frames import describe_error
+from dsgd.provenance import plugins
 from dsgd.recording.display.console import say
 from dsgd.reports.figures import FOLDER, Figure, file_names, standalone
 from dsgd.statistics import Claim, Judged, judge
@@ -37,7 +38,6 @@ from dsgd.storage.files import json_in, remove_stale, write_atomically
 from dsgd.storage.run_count import check_run_count
 from dsgd.storage.run_state import state_of
 from dsgd.study import portable
-from dsgd.study.analysis.results import Key, Results
 from dsgd.study.discovery import (
     Report,
     SettingsTraits,
@@ -52,13 +52,13 @@ from dsgd.study.discovery import (
     study_name,
 )
 from dsgd.study.report import Table, render_html, render_markdown
-from dsgd.study.sweeps import RUNS_A_WORKER, Progress, StudyError
-from dsgd.training.provenance import plugins
+from dsgd.sweeps import RUNS_A_WORKER, Progress, StudyError
+from dsgd.sweeps.results.results import Key, Results
 
 if TYPE_CHECKING:
     from dsgd.backends import Backend
-    from dsgd.study.sweeps.jobs import Trainer
-    from dsgd.training.engine.loop import Observer
+    from dsgd.sweeps.jobs import Trainer
+    from dsgd.training.loop import Observer
     from dsgd.training.run import Run
 
 __all__ = ["Claim", "Figure", "Judged", "Report", "Study", "StudyError", "Table", "conduct", "find_study", "judge"]
@@ -148,8 +148,8 @@ def conduct(
     """
     from dsgd.backends.local import LocalBackend
     from dsgd.recording.checkpointing import Keeping
-    from dsgd.study.sweeps.jobs import execute
-    from dsgd.study.sweeps.trainer import Execution
+    from dsgd.sweeps.jobs import execute
+    from dsgd.sweeps.trainer import Execution
 
     study = find_study(study) if isinstance(study, str) else study
     job = replace(StudyJob.of(study, preset, seed, words, changes or {}), tell=tell)
@@ -190,10 +190,10 @@ class StudyJob:
         changes: Mapping[str, Any] | None = None,
     ) -> StudyJob:
         """Return the job of a changed preset. Without `changes`, they are read from the words."""
-        from dsgd import config
-        from dsgd.config.download import split_study_download
+        from dsgd import config_parsing as config
+        from dsgd.config_parsing.download import split_study_download
         from dsgd.data.download import may_download, with_download
-        from dsgd.training.settings.parameters import with_preset_components
+        from dsgd.settings.parameters import with_preset_components
 
         preset, settings = settings_of(study, preset, seed)
         download, words = split_study_download(settings, words)
@@ -256,10 +256,10 @@ class StudyJob:
 
 def _whole_components(settings: Any, words: Sequence[str], keeps_components: bool) -> list[str]:
     """Return words that spell out the components which a job without `keeps_unnamed` took in place of the preset's."""
-    from dsgd.config.overrides import with_overrides
-    from dsgd.training.settings.description import describe
-    from dsgd.training.settings.parts import reader, type_hints
-    from dsgd.training.settings.registry import PARTS
+    from dsgd.config_parsing.overrides import with_overrides
+    from dsgd.settings.description import describe
+    from dsgd.settings.parts import reader, type_hints
+    from dsgd.settings.registry import PARTS
 
     overrides, _ = with_overrides({}, words)
     spelled = []
@@ -289,7 +289,7 @@ def _in_two_looks(job: StudyJob, trainer: Trainer) -> dict[str, Any]:
 
 def _answer(job: StudyJob, trainer: Trainer, before: Mapping[str, Any]) -> dict[str, Any]:
     """Train the missing runs, write the report, and return the summary, which adds to the one `before`."""
-    from dsgd.study.setting import setting_line
+    from dsgd.sweeps.results.setting import setting_line
 
     began = time.perf_counter()
     runs = trainer.with_defaults(job.study.runs(job.settings))
@@ -326,7 +326,7 @@ def _further(
 def _trained(job: StudyJob, runs: Mapping[Any, Run], trainer: Trainer) -> tuple[dict[Any, Path], int]:
     """Train the missing runs; return the folders of all runs and the number trained."""
     from dsgd.data.download import with_download
-    from dsgd.study.sweeps.placement import place
+    from dsgd.sweeps.placement import place
 
     if job.download:  # for data that the settings do not name
         runs = {label: with_download(run) for label, run in runs.items()}

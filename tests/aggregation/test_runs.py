@@ -14,6 +14,7 @@ from scipy.sparse import csr_array
 import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.processes import ProcessesBackend, check_messages
+from dsgd.checks.fit import check_mixing
 from dsgd.ensemble.params import as_rows
 from dsgd.errors import UserError
 from dsgd.gossip import Local
@@ -22,10 +23,9 @@ from dsgd.gossip.attacks import SignFlip
 from dsgd.gossip.compression import Uncompressed
 from dsgd.gossip.screening import received
 from dsgd.models import Mlp
-from dsgd.training.engine.gathering import local_state
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.gathering import local_state
 from dsgd.training.memory import footprint_of
-from dsgd.training.validation.fit import check_mixing
+from dsgd.training.simulation import Simulation
 from tests.helpers import own_algorithms
 from tests.helpers.planted_gossip import gossiped, waves
 from tests.helpers.worlds import CPU, world_after
@@ -134,7 +134,7 @@ def test_warnings_before_the_run(small, settings, words):
     ids=["one pass", "statistics", "moments", "absent"],
 )
 def test_nothing_crosses_replicas_beside_the_rule(small, monkeypatch, settings):
-    monkeypatch.setattr("dsgd.training.engine.simulation.one_pass_pays", lambda run, *_: run.screened)
+    monkeypatch.setattr("dsgd.training.simulation.one_pass_pays", lambda run, *_: run.screened)
     shut, alone = (world_after(small(**settings, **how), 3) for how in ({"aggregation": TINY}, {"local_steps": 99}))
     for part in (lambda state: state.params.matrix, lambda state: state.buffers):
         torch.testing.assert_close(part(shut.ensemble), part(alone.ensemble), rtol=0, atol=1e-12)

@@ -10,10 +10,10 @@ from dsgd.algorithms import D2, Consensus, Diloco, GradientTracking, Needs
 from dsgd.algorithms.by_settings import NAMED, DSgd
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.ray_actors import RayBackend
+from dsgd.checks.fit import check
 from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Adaptive, Partial, Phases, Repeated, Until
-from dsgd.training.recipe.optimizers import AdamW, Sgd
-from dsgd.training.validation.fit import check
+from dsgd.optim.optimizers import AdamW, Sgd
 from tests.helpers.own_algorithms import Moving
 from topologies import GRAPHS, OnePeerExponential, RandomMatching, Topology, sums_of
 

@@ -16,9 +16,9 @@ from dsgd.gossip import Local, Partial
 from dsgd.gossip.compression import COMPRESSORS, Compressed, Int8, Qsgd, RandomK, Sign, TopK, Uncompressed
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.engine.fast import choco as quick_choco
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.fast import choco as quick_choco
+from dsgd.training.simulation import Simulation
 from tests.helpers.own_algorithms import Moving
 from tests.helpers.quadratics import LR, ClosedForm, end, gradients, path, quadratic
 from tests.reference.ways import as_if_wide

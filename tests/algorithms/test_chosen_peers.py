@@ -13,7 +13,7 @@ from dsgd.errors import InputError, KnobError
 from dsgd.gossip import Local
 from dsgd.gossip.links import Round
 from dsgd.gossip.peers import PeerChoice, chosen_edges
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.allocations import bytes_of_python
 from tests.helpers.node_loops import CHURN, LOSSY, Problem, dac, example, flat, gap, small_run, source_of
 from tests.helpers.post import everywhere

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dsgd.algorithms import Diloco, MomentumTracking, Noloco, QgDsgdm, Slowmo
-from dsgd.training.recipe.learning_rates import Cosine
+from dsgd.optim.learning_rates import Cosine
 from tests.helpers.quadratics import N, gradients, path, quadratic
 from topologies import OnePeerExponential, RandomMatching, Topology
 

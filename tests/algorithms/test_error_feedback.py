@@ -15,7 +15,7 @@ from dsgd.ensemble.perturbations import Noise
 from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.gossip.compression import COMPRESSORS, RandomK, Sign, TopK, Uncompressed
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.algorithms.test_everywhere import CPU, assert_same
 from tests.algorithms.test_less_traffic import assert_close, matrix, quadratic, worlds
 from tests.helpers.large import as_if_large

@@ -10,9 +10,9 @@ from dsgd.algorithms import ALGORITHMS, StreamingDiloco
 from dsgd.backends.local import LocalBackend
 from dsgd.gossip import Local
 from dsgd.models import Mlp
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.batched_runs import packs
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import Office, everywhere
 from tests.resume.test_begun_again import assert_goes_on
 from topologies import Periodic, PostLocal, Static, Topology

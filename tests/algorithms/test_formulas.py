@@ -8,7 +8,7 @@ import torch
 import dsgd
 from dsgd.errors import InputError, KnobError
 from dsgd.gradients import Estimate
-from dsgd.training.recipe.optimizers import Grouped, Sgd
+from dsgd.optim.optimizers import Grouped, Sgd
 from tests.algorithms.test_step_interface import Asking
 from tests.helpers.large import as_if_large
 from tests.helpers.node_loops import CHURN, UNEQUAL, Problem, example, flat, gap, small_run

@@ -8,8 +8,8 @@ import torch
 
 from dsgd.algorithms import ALGORITHMS, MomentumTracking, QgDsgdm
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.simulation import Simulation
 from tests.helpers import quadratics
 from tests.helpers.quadratics import LR, ClosedForm, N, best, end, gradients, path
 

@@ -16,7 +16,7 @@ from dsgd.gossip.compression import TopK, Uncompressed
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp
 from dsgd.training import Cosine
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers import quadratics
 from tests.helpers.quadratics import LR, ClosedForm, N, end, gradients
 from topologies import OnePeerExponential, Periodic, Static, Topology

@@ -13,9 +13,9 @@ import dsgd
 from dsgd.ensemble import norm
 from dsgd.gossip import Local
 from dsgd.recording import trackers
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.batched_runs import packs
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.cli.test_tracking import Heard
 from tests.helpers.local_ray import local_cluster
 from tests.helpers.own_algorithms import Leaky, Moving

@@ -12,8 +12,8 @@ from dsgd.ensemble import as_rows
 from dsgd.gossip import Local, Quarantine
 from dsgd.gossip.mixers import ManyRuns, OneRun
 from dsgd.models import Mlp
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.algorithms.test_everywhere import assert_same
 from tests.helpers.own_algorithms import Median, Moving, Rolled, Summed
 from tests.helpers.post import everywhere

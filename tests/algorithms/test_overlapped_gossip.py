@@ -13,8 +13,8 @@ from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.metrics.step_rule import StepRule
 from dsgd.models import Mlp
-from dsgd.training.engine.evaluation.linear_stability import step_rule
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.linear_stability import step_rule
+from dsgd.training.simulation import Simulation
 from tests.algorithms.test_less_traffic import worlds
 from tests.helpers.quadratics import LR, N, Problems, gradients, path, quadratic
 from tests.resume.test_begun_again import assert_goes_on

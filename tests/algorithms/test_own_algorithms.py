@@ -11,10 +11,10 @@ from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.rng import normal_rows
 from dsgd.gossip import Local
 from dsgd.models import Mlp
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.batched_runs import packs
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import everywhere
 from tests.resume.test_begun_again import assert_goes_on
 from topologies import Static, Topology

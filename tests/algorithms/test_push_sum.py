@@ -11,15 +11,15 @@ import torch
 import dsgd
 from dsgd.algorithms import PushSum
 from dsgd.backends.local import LocalBackend
+from dsgd.checks.fit import check
 from dsgd.ensemble.state import STATISTICS
 from dsgd.gossip import Local
 from dsgd.gossip.links import Lossy, Participation, Table
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp
-from dsgd.study.equivalence.assumptions import broken
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.fit import check
+from dsgd.sam_equivalence.assumptions import broken
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import Office, everywhere
 from tests.helpers.quadratics import LR, ClosedForm, N, end, gradients, quadratic
 from tests.helpers.worlds import CPU, world_after

@@ -9,7 +9,7 @@ import torch
 from dsgd.algorithms import RelaySgd
 from dsgd.ensemble.state import joined, mapped
 from dsgd.gossip import Local, edges
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import Office, everywhere
 from topologies import Sparse, edge_groups
 

@@ -9,7 +9,7 @@ import torch
 from dsgd.backends.local import LocalBackend
 from dsgd.gossip import Local
 from dsgd.parallel import Gossip
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.quadratics import gradients, path, quadratic
 from tests.resume.test_begun_again import assert_goes_on
 

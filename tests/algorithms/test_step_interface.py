@@ -11,7 +11,7 @@ import dsgd
 from dsgd.ensemble import as_rows
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.node_loops import CHURN, LOSSY, Problem, flat, gap, small_run
 from tests.helpers.post import everywhere
 

@@ -14,7 +14,7 @@ from dsgd.gossip.attacks import Dissensus, LittleIsEnough, Mimic, Noise, SignFli
 from dsgd.gossip.links import Lossy, Table
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Mlp
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.planted_gossip import gossip_of
 from tests.helpers.quadratics import quadratic
 from tests.helpers.worlds import CPU

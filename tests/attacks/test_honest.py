@@ -19,8 +19,8 @@ from dsgd.gradients import Plain
 from dsgd.metrics import METRICS
 from dsgd.models import Mlp
 from dsgd.storage.snapshots import read_snapshot, snapshot_path
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import everywhere
 from tests.helpers.rows import near
 from tests.helpers.worlds import CPU, world_after

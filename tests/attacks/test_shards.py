@@ -10,7 +10,7 @@ import torch
 from torch.utils.data import TensorDataset
 
 import dsgd
-from dsgd.training.validation.fit import check
+from dsgd.checks.fit import check
 
 ATTACKERS, HONEST = [1, 4], [0, 2, 3, 5, 6]
 SIGN_FLIP = {"name": "sign_flip", "attackers": ATTACKERS}

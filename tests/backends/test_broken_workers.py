@@ -21,7 +21,7 @@ from dsgd.backends.supervisor import BackendError, PlaceLost, supervise
 from dsgd.backends.worker import Rank
 from dsgd.ensemble.gpu_errors import cuda_message, naming_gpu_errors, with_remark
 from dsgd.storage.run_folder import read_summary
-from dsgd.study.sweeps import StudyError
+from dsgd.sweeps import StudyError
 from tests.helpers.commands import SMALL
 from tests.helpers.fleets import CPU, Forked, Keeping, Seen, close, patient_terms
 from tests.helpers.local_ray import local_cluster

@@ -12,11 +12,11 @@ import torch
 from dsgd.backends import LocalBackend, ProcessesBackend, RayBackend, devices, pool
 from dsgd.backends.worker import device_of
 from dsgd.cli.train.run import on_all_gpus
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.ensemble.kernels.channels_last import gains_by_channels_last
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.gossip.distributed import nccl
-from dsgd.study.sweeps import trainer as runs
+from dsgd.sweeps import trainer as runs
 
 
 @pytest.fixture

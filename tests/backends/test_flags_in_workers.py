@@ -10,8 +10,8 @@ from dsgd.backends import LocalBackend
 from dsgd.ensemble.params import Layout, Params
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.storage.run_folder import read_history
-from dsgd.study.sweeps.placement import place
-from dsgd.study.sweeps.trainer import KeptRuns
+from dsgd.sweeps.placement import place
+from dsgd.sweeps.trainer import KeptRuns
 from tests.helpers.fleets import in_processes
 from tests.helpers.post import everywhere
 from tests.helpers.tasks import in_task

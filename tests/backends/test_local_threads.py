@@ -8,7 +8,7 @@ from dsgd import Run
 from dsgd.backends.local import SMALL_STEP
 from dsgd.data import from_torch
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 
 def multiplications(**settings):

@@ -8,7 +8,7 @@ import pytest
 from dsgd.backends.local import LocalBackend
 from dsgd.storage.run_folder import read_history
 from dsgd.study.runner import conduct, find_study
-from dsgd.study.sweeps import trainer as runs
+from dsgd.sweeps import trainer as runs
 from tests.helpers.commands import SMALL
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE

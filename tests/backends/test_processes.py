@@ -14,9 +14,9 @@ from dsgd.gradients.tram import Tram
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Accuracy, Gauges
 from dsgd.models import Mlp
-from dsgd.training.engine.loop import Stopped
-from dsgd.training.recipe.learning_rates import Cosine
-from dsgd.training.recipe.optimizers import AdamW, Lamb
+from dsgd.optim.learning_rates import Cosine
+from dsgd.optim.optimizers import AdamW, Lamb
+from dsgd.training.loop import Stopped
 from tests.algorithms.test_everywhere import NAMES, run_of
 from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.fleets import CPU, FAILING, SCHEDULES, Keeping, Seen, close, combined, compared, in_processes
@@ -171,7 +171,7 @@ def test_a_run_stops_on_wish_and_goes_on_from_there(fleet, small):
 
 @pytest.mark.slow
 def test_a_run_that_diverges_says_so_from_any_place(fleet, small):
-    from dsgd.training.recipe.learning_rates import Constant
+    from dsgd.optim.learning_rates import Constant
 
     with pytest.raises(FloatingPointError, match="are not finite after"):
         in_processes(fleet, small(n=4, model=Mlp((8,), activation="relu"), learning_rate=Constant(1e100)), 2)
@@ -217,7 +217,7 @@ def test_what_travels_is_no_larger_than_what_it_holds(small):
 
 @pytest.mark.slow
 def test_a_place_that_is_used_again_has_nothing_left_of_before(fleet, small):
-    from dsgd.training.recipe.learning_rates import Constant
+    from dsgd.optim.learning_rates import Constant
 
     diverging = small(n=4, model=Mlp((8,), activation="relu"), learning_rate=Constant(1e100))
     for _ in range(8):
@@ -231,7 +231,7 @@ from dsgd.backends.processes import ProcessesBackend
 from dsgd.data import Digits
 from dsgd.models import Mlp
 from dsgd.training.run import Run
-from dsgd.training.task import Task
+from dsgd.learning_task.task import Task
 from topologies import Static, Topology
 
 run = Run(task=Task(Digits(train_size=64)), model=Mlp((4,)), topology=Static(Topology("ring", 4)), steps=1)

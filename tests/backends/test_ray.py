@@ -25,11 +25,11 @@ from dsgd.data import Shards
 from dsgd.ensemble.threads import in_thread
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.optim.learning_rates import Constant
+from dsgd.optim.optimizers import AdamW
+from dsgd.provenance import plugins
 from dsgd.study.runner import conduct, find_study
 from dsgd.training import Task
-from dsgd.training.provenance import plugins
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.recipe.optimizers import AdamW
 from tests.algorithms.test_everywhere import run_of
 from tests.backends.test_own_parts_elsewhere import STUDY
 from tests.cli.test_plain_code import check_frames_of_workers, check_workers_without_files
@@ -315,7 +315,7 @@ def test_a_study_is_spread_over_the_cluster_and_answers_the_same(tmp_path):
     """Its runs are tasks; what is finished is kept, and each says on what machine it was computed."""
     from dsgd.storage.run_folder import read_environment, read_history
     from dsgd.study.runner import conduct
-    from dsgd.study.sweeps.trainer import default_workers
+    from dsgd.sweeps.trainer import default_workers
 
     backend = RayBackend()
     assert default_workers(backend) == 1

@@ -15,10 +15,10 @@ from dsgd.backends.ray_cluster import _hushed, settings
 from dsgd.backends.ray_fleet import NODE, Actors, Needs
 from dsgd.backends.session import reusing_workers
 from dsgd.backends.supervisor import BackendError, supervise
-from dsgd.config import load, resolved
+from dsgd.config_parsing import load, resolved
 from dsgd.errors import ConfigError, UserError
-from dsgd.training.engine.loop import ObserverTraits, Stopped
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
+from dsgd.training.loop import ObserverTraits, Stopped
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import CPU, Forked, Keeping, Seen, close, patient_terms
 from tests.helpers.hosts import CHECKS

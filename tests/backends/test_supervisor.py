@@ -14,7 +14,7 @@ from dsgd.backends.worker import Hello, hello
 from dsgd.ensemble.threads import in_thread
 from dsgd.gossip.distributed.transport import store_at
 from dsgd.introspection.user_frames import describe_error
-from dsgd.training.engine.loop import Stopped
+from dsgd.training.loop import Stopped
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import FAILING, Forked, Keeping, Kept, Seen, patient_terms, undisturbed
 from tests.helpers.tasks import in_task
@@ -62,7 +62,7 @@ def test_a_task_for_another_version_is_not_computed(small):
 
 
 def test_the_error_of_stacked_runs_names_its_worker_once(small):
-    with patch("dsgd.training.engine.batched_runs.BatchedRuns.advance", side_effect=ValueError("broken")):
+    with patch("dsgd.training.batched_runs.BatchedRuns.advance", side_effect=ValueError("broken")):
         recordings, _ = in_task([small(), small(seed=1)])
     assert [describe_error(recording.outcome) for recording in recordings] == [
         "worker 0 failed: ValueError: broken"

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from dsgd.backends.supervisor import supervise
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.ensemble.threads import in_thread
 from dsgd.recording.checkpoints import generations, step_of
-from dsgd.study.sweeps.placement import place
-from dsgd.training.engine.loop import Stopped
+from dsgd.sweeps.placement import place
+from dsgd.training.loop import Stopped
 from tests.docs.test_document_examples import blocks
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, Seen, patient_terms
@@ -109,7 +109,7 @@ def test_the_workers_of_a_sweep_leave_sigterm_to_their_parent_which_ends_them(sm
 
     from dsgd.backends import LocalBackend
     from dsgd.recording.signals import Terminated
-    from dsgd.study.sweeps.trainer import KeptRuns
+    from dsgd.sweeps.trainer import KeptRuns
 
     runs = {str(n): gated(small(n=n, steps=steps), tmp_path, 1) for n, steps in ((3, 1), (4, 2), (5, 3))}
     runs["endless"] = small(n=6, steps=10**9, measure_every=10**9)

@@ -5,7 +5,7 @@ import os
 import pytest
 
 import dsgd
-from dsgd.config import load
+from dsgd.config_parsing import load
 
 pytestmark = pytest.mark.parametrize("name", ["processes", "ray"])
 

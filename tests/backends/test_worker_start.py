@@ -24,8 +24,8 @@ from dsgd.backends.ray_worker import ActorPlace
 from dsgd.backends.recording import RecordedGroup
 from dsgd.backends.supervisor import supervise
 from dsgd.data import Digits
-from dsgd.training.engine.loop import Stopped
-from dsgd.training.engine.observers import ObserverTraits
+from dsgd.training.loop import Stopped
+from dsgd.training.observers import ObserverTraits
 from tests.helpers.fleets import CPU, Forked, Keeping, Seen, close, patient_terms
 from tests.helpers.forks import FORKS
 from tests.helpers.local_ray import local_cluster

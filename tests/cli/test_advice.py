@@ -19,13 +19,13 @@ import dsgd
 from dsgd.cli.advice import for_command
 from dsgd.cli.entry import _show_warnings_once
 from dsgd.cli.options import read_settings
-from dsgd.config import ConfigError, read
-from dsgd.config.overrides import with_overrides
-from dsgd.config.program_parts import program_parts
+from dsgd.config_parsing import ConfigError, read
+from dsgd.config_parsing.overrides import with_overrides
+from dsgd.config_parsing.program_parts import program_parts
 from dsgd.data.returned import OPTIONS
+from dsgd.provenance.own_parts import described
 from dsgd.reports.run import cards, kicker, run_report
 from dsgd.storage.run_record import Record
-from dsgd.training.provenance.own_parts import described
 from tests.helpers.fixtures import forget_files
 
 pytestmark = pytest.mark.usefixtures("undrawn")

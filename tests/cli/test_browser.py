@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dsgd.cli.results.browser import print_pdf
-from dsgd.config import ConfigError
+from dsgd.config_parsing import ConfigError
 
 NOTES_ITS_ARGUMENTS = """#!/bin/sh
 printf '%s\\n' "$@" > "$0.asked"

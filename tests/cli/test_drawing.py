@@ -3,7 +3,7 @@
 import pytest
 
 from dsgd.cli.drawing import check_drawing, write_drawing
-from dsgd.config import ConfigError
+from dsgd.config_parsing import ConfigError
 from dsgd.reports.graphs import draw_graph
 from topologies import Topology
 

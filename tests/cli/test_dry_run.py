@@ -11,12 +11,12 @@ import pytest
 import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.cli.train import cost_estimate
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.metrics import Accuracy, Consensus, Curvature, Explained, StabilityEdge
 from dsgd.recording.signals import within
-from dsgd.study.equivalence.cost import cost_of
-from dsgd.study.equivalence.plan import Plan
-from dsgd.study.sweeps import timing
+from dsgd.sam_equivalence.cost import cost_of
+from dsgd.sam_equivalence.plan import Plan
+from dsgd.sweeps import timing
 from tests.helpers.commands import SMALL
 from tests.helpers.waiting import DEADLINE, MOMENT, Clock
 from topologies import OnePeerExponential, Periodic, PostLocal, Static, Topology
@@ -133,7 +133,7 @@ def test_a_slow_step_or_metric_is_cut_short(monkeypatch):
     found = cost_estimate.estimate(load(None, [*SMALL, "metrics=[consensus,accuracy]"]))
     assert found["seconds"] is not None
     assert found["seconds_note"] == "without accuracy, which was not timed"
-    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", lambda *_, spend: outlast(FIRST))
+    monkeypatch.setattr("dsgd.training.simulation.Simulation.advance", lambda *_, spend: outlast(FIRST))
     assert cost_estimate.estimate(load(None, SMALL))["seconds_note"] == f"the first step takes more than {FIRST:g} s"
 
 
@@ -159,7 +159,7 @@ def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
         first.clear()
         return world
 
-    monkeypatch.setattr("dsgd.training.engine.simulation.Simulation.advance", slow)
+    monkeypatch.setattr("dsgd.training.simulation.Simulation.advance", slow)
     monkeypatch.setattr(Consensus, "__call__", lambda *_: pytest.fail("measured in whatever mode torch was left"))
     found = timing.time_run(small(steps=5, metrics=(Consensus(),)), LocalBackend("cpu"), limited=True)
     assert (found.step is not None, found.metrics) == (True, {})
@@ -169,9 +169,7 @@ def test_nothing_is_computed_after_a_step_was_cut_short(monkeypatch, small):
 def test_steps_end_by_themselves_when_their_time_is_over(monkeypatch, small):
     monkeypatch.setattr(timing, "time", clock := Clock())
     monkeypatch.setattr(timing, "SECONDS_FOR_STEPS", 5)
-    monkeypatch.setattr(
-        "dsgd.training.engine.simulation.Simulation.advance", lambda _, world, spend: clock.sleep(3) or world
-    )
+    monkeypatch.setattr("dsgd.training.simulation.Simulation.advance", lambda _, world, spend: clock.sleep(3) or world)
     found = timing.time_run(small(steps=100, metrics=(Consensus(),)), LocalBackend("cpu"), limited=True)
     assert (found.step, clock.now) == (3, 3 + 2 * 3)  # the warm-up, and two steps
     assert list(found.metrics) == ["consensus"]

@@ -8,7 +8,7 @@ import pytest
 from safetensors.torch import save_file
 from torch import nn
 
-from dsgd.config import content_of, load_config
+from dsgd.config_parsing import content_of, load_config
 from dsgd.storage import inputs
 from dsgd.storage.run_folder import RunFolder
 from dsgd.storage.safe_yaml import read_file

@@ -16,11 +16,11 @@ import dsgd
 from dsgd.cli.options import read_settings
 from dsgd.data import Dirichlet, from_torch
 from dsgd.data.returned import data_set_of
+from dsgd.provenance import plugins
+from dsgd.settings.old_runs import _LegacyLoad
 from dsgd.storage.run_folder import read_history
-from dsgd.study.run_store import read_store
+from dsgd.sweeps.results.run_store import read_store
 from dsgd.training import Task
-from dsgd.training.provenance import plugins
-from dsgd.training.settings.old_runs import _LegacyLoad
 from tests.helpers.rows import near
 from tests.helpers.waiting import DEADLINE
 

@@ -7,7 +7,7 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from dsgd.storage.safe_yaml import read_file
 from tests.helpers.commands import SMALL
 from tests.training.test_plugins import SIGN
@@ -26,7 +26,7 @@ def sign(tmp_path):
 def forget():
     """As in another process, which has loaded nothing."""
     from dsgd.gradients import GRADIENTS
-    from dsgd.training.provenance import plugins
+    from dsgd.provenance import plugins
 
     plugins._CARRIED.clear()
     GRADIENTS.pop("sign", None)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.config.plugins import check_plugins
+from dsgd.config_parsing.plugins import check_plugins
 
 
 def unfinished(kind, command):

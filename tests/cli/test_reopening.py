@@ -16,9 +16,9 @@ from torch.utils.data import DataLoader, Subset, TensorDataset
 import dsgd
 from dsgd.data import from_torch
 from dsgd.data.returned import data_set_of
+from dsgd.provenance import own_modules, plugins
+from dsgd.settings.registry import KINDS
 from dsgd.storage.run_folder import read_history
-from dsgd.training.provenance import own_modules, plugins
-from dsgd.training.settings.registry import KINDS
 from tests.docs.test_document_examples import blocks, commands
 from tests.helpers.fixtures import forget_files
 

@@ -15,8 +15,8 @@ import pytest
 from dsgd import cli
 from dsgd.cli.results import report, run_page
 from dsgd.cli.results.browser import NAMES, OFFLINE, QUIET
-from dsgd.config import load
-from dsgd.config.overrides import with_overrides
+from dsgd.config_parsing import load
+from dsgd.config_parsing.overrides import with_overrides
 from dsgd.storage.locks import locked
 from dsgd.storage.run_folder import RunFolder, read_history, to_json
 from tests.helpers.commands import SMALL

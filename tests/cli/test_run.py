@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import Command
 from tests.helpers.interrupted import rows_in

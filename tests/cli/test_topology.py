@@ -8,7 +8,7 @@ import pytest
 
 import dsgd
 from dsgd.cli.info.topology import described, draw, facts, named_topology
-from dsgd.config import ConfigError
+from dsgd.config_parsing import ConfigError
 from topologies import BaseK, OnePeerExponential, Topology
 
 

@@ -11,8 +11,8 @@ import pytest
 import dsgd
 from dsgd.data import Digits, HeldOut
 from dsgd.study import Results
-from dsgd.study.run_store import read_store
-from dsgd.study.sweeps.time_left import Remaining
+from dsgd.sweeps.results.run_store import read_store
+from dsgd.sweeps.time_left import Remaining
 from tests.helpers.local_ray import local_cluster
 
 ACCURACY = "test_accuracy_mean_model"
@@ -29,7 +29,7 @@ def scoring(monkeypatch):
             ends = {key: {"diverged": 1.0} if score(key) is None else {ACCURACY: score(key)} for key in named}
             return Results({key: [{"step": 0, ACCURACY: 0.0}, {"step": 3} | end] for key, end in ends.items()})
 
-        monkeypatch.setattr("dsgd.study.sweeps.tuning_job.train_runs", train)
+        monkeypatch.setattr("dsgd.sweeps.tuning_job.train_runs", train)
 
     return use
 

@@ -5,9 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dsgd.backends import BACKENDS
-from dsgd.config import ConfigError, parse
+from dsgd.config_parsing import ConfigError, parse
+from dsgd.settings.parts import TABLES
 from dsgd.training.run import TWINS, Run
-from dsgd.training.settings.parts import TABLES
 from topologies import GRAPHS, SCHEDULES
 
 

@@ -7,22 +7,22 @@ from pathlib import Path
 import pytest
 
 from dsgd.backends import BACKENDS
-from dsgd.config import ConfigError, load, parse, read, resolved
-from dsgd.config.overrides import with_overrides
+from dsgd.config_parsing import ConfigError, load, parse, read, resolved
+from dsgd.config_parsing.overrides import with_overrides
 from dsgd.data import PARTITIONS, Digits, Dirichlet, EmergingClasses, HeldOut, InputNoise, LabelNoise, LongTail, Text
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Repeated, Until
 from dsgd.gradients import GRADIENTS, SOURCES
 from dsgd.gradients.covariance import Stationary
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.learning_task.pretraining import PRETRAININGS, Pretrained
+from dsgd.learning_task.task import TASKS, Task
 from dsgd.metrics import METRICS, Accuracy, Consensus, Drift, Equivalence, Perplexity, Uncertainty
 from dsgd.models import MODELS, Quadratic
+from dsgd.optim.learning_rates import LEARNING_RATES, Multistep
+from dsgd.optim.optimizers import OPTIMIZERS
+from dsgd.settings.parts import TABLES
 from dsgd.storage.safe_yaml import read_text, to_text
-from dsgd.training.recipe.learning_rates import LEARNING_RATES, Multistep
-from dsgd.training.recipe.optimizers import OPTIMIZERS
-from dsgd.training.recipe.pretraining import PRETRAININGS, Pretrained
 from dsgd.training.run import TWINS, Run
-from dsgd.training.settings.parts import TABLES
-from dsgd.training.task import TASKS, Task
 from topologies import (
     GRAPHS,
     SCHEDULES,

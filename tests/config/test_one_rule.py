@@ -7,8 +7,8 @@ import pytest
 from torch import nn
 
 import dsgd
-from dsgd.config import load
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import load
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.storage.safe_yaml import read_text
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -73,7 +73,7 @@ def outcome(make):
 @pytest.fixture
 def unchecked(monkeypatch):
     """Spare the checks of data and graph, which `with_settings` does not make either."""
-    monkeypatch.setattr("dsgd.config.check_run", lambda run: None)
+    monkeypatch.setattr("dsgd.config_parsing.check_run", lambda run: None)
 
 
 @pytest.mark.parametrize("name", FILES)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dsgd.config import ConfigError, load, parse
-from dsgd.config.overrides import with_overrides
+from dsgd.config_parsing import ConfigError, load, parse
+from dsgd.config_parsing.overrides import with_overrides
 from dsgd.data import PARTITIONS
 from dsgd.gossip.compression import Quantized, QuantizedTopK
 from dsgd.gradients import GRADIENTS

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.config import ConfigError, load, load_config, resolved
+from dsgd.config_parsing import ConfigError, load, load_config, resolved
 
 COSINE = {"name": "cosine", "warmup": 2}
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dsgd.config import load, read
-from dsgd.config.overrides import with_overrides
-from dsgd.config.spelling import words
+from dsgd.config_parsing import load, read
+from dsgd.config_parsing.overrides import with_overrides
+from dsgd.config_parsing.spelling import words
 
 SAID = {
     "defaults": ["task=digits"],

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from dsgd.config import ConfigError
-from dsgd.config.sweeps import file_name_of, label_of, read_sweep, split_values
+from dsgd.config_parsing import ConfigError
+from dsgd.config_parsing.sweeps import file_name_of, label_of, read_sweep, split_values
 
 
 @pytest.mark.parametrize(

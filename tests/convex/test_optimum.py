@@ -15,7 +15,7 @@ from dsgd.data import from_torch
 from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.quantities import OPTIMUM_COLUMNS
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 REPLICAS, MEAN, GAP = OPTIMUM_COLUMNS
 ONE = {"name": "linear", "outputs": 1}

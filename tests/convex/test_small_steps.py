@@ -11,8 +11,8 @@ from dsgd.ensemble.params import Params
 from dsgd.ensemble.rng import stream_key
 from dsgd.ensemble.threads import side_by_side
 from dsgd.gossip import Local
-from dsgd.training.engine import replicas
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training import replicas
+from dsgd.training.simulation import Simulation
 
 ROWS, B, FEATURES = 4, 6, 5
 

@@ -13,7 +13,7 @@ import dsgd
 from dsgd.errors import UserError
 from dsgd.models import Linear, Mlp
 from dsgd.quantities import OPTIMUM_COLUMNS
-from dsgd.training.engine.stacking import packs
+from dsgd.training.stacking import packs
 
 REPLICAS, MEAN, GAP = OPTIMUM_COLUMNS
 ZEROS = Linear(bias=False, init="zeros", outputs=1)

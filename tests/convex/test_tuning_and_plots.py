@@ -7,7 +7,7 @@ import pytest
 
 import dsgd
 from dsgd.quantities import DISTANCE
-from dsgd.study.sweeps.convex_runs import has_random_steps
+from dsgd.sweeps.convex_runs import has_random_steps
 
 pytestmark = pytest.mark.slow
 

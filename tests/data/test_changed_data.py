@@ -7,7 +7,7 @@ import pytest
 import dsgd
 from dsgd.data import Arrays, InputNoise, LabelNoise, Table
 from dsgd.errors import UserError
-from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.learning_task.pretraining import Pretrained
 
 SMALL = {"model": "linear", "n": 2, "batch_size": 4, "steps": 2}
 
@@ -73,7 +73,7 @@ def test_commands_on_a_finished_run_notice_other_data(dsgd_command):
 
 @pytest.mark.slow
 def test_a_sweep_never_keeps_a_run_of_other_data(dsgd_command, monkeypatch):
-    from dsgd.study.sweeps import trainer as runs
+    from dsgd.sweeps import trainer as runs
 
     words = ["run", "task=table", "task.file=d.csv", "model=linear", "topology.n=2", "batch_size=4", "steps=1,2"]
     words += ["--out", "s", "--json"]

@@ -19,8 +19,8 @@ from dsgd.data import (
 )
 from dsgd.data.groups import groups_of, topics
 from dsgd.errors import UserError
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.task import Task, mini_batches
+from dsgd.learning_task.task import Task, mini_batches
+from dsgd.provenance.fingerprint import key
 
 N = 120
 X = np.arange(N, dtype=np.float32) / N  # tells which example it is

@@ -13,20 +13,20 @@ import pytest
 
 import dsgd
 from dsgd.cli.train.sweep import default_folder
-from dsgd.config import load_config
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import load_config
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.data import Cifar10, FashionMnist, HuggingFace, Mnist
 from dsgd.data.builtin import archives, cifar_files, fashion_mnist, idx_images, mnist
 from dsgd.data.download import may_download, with_download
 from dsgd.errors import InputError
 from dsgd.introspection.digests import read
+from dsgd.learning_task.task import without_downloads
+from dsgd.provenance.fingerprint import key, origin
 from dsgd.recording.identity import code_parts
+from dsgd.settings.parts import type_hints
+from dsgd.settings.registry import PARTS
 from dsgd.study.discovery import find_study, study_files, study_folder
 from dsgd.study.runner import StudyJob, conduct
-from dsgd.training.provenance.fingerprint import key, origin
-from dsgd.training.settings.parts import type_hints
-from dsgd.training.settings.registry import PARTS
-from dsgd.training.task import without_downloads
 
 DOWNLOAD = "task.download=true"
 SMALL = ["task=cifar10", "model=linear", "n=2", "batch_size=4", "steps=2", "lr=0.001"]

@@ -19,9 +19,9 @@ from torch.utils.data import ConcatDataset, DataLoader, Subset, SubsetRandomSamp
 import dsgd
 from dsgd import data as readers
 from dsgd.data import IndexLists, from_hugging_face, from_torch, per_replica, with_validation
-from dsgd.data.conversion.class_labels import MATCHED
 from dsgd.data.derived.source_rows import user_rows
 from dsgd.data.returned import source_of
+from dsgd.data_arrays.conversion.class_labels import MATCHED
 from dsgd.recording.stored import migrations
 from tests.helpers.worlds import forget_corrections
 
@@ -396,7 +396,7 @@ def test_the_readers_of_hugging_face_refuse_other_class_names_until_they_agree()
 def as_0_6():
     """Write folders that count index lists and validation splits as dsgd 0.6.0 did."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dsgd.training.task.counting_rows", lambda lists, data: lists)
+        patch.setattr("dsgd.learning_task.task.counting_rows", lambda lists, data: lists)
         patch.setattr("dsgd.data.adapters.frames.validated_by", lambda splits, train, test: None)
         yield
     forget_corrections(".", *migrations.CORRECTIONS, release="0.6.0", sampling="seeded", fits_outputs=True)

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from dsgd.data import Examples
-from dsgd.data.columns import columns_of
 from dsgd.data.files.table_examples import Rows
+from dsgd.data_arrays.columns import columns_of
 
 
 @pytest.mark.parametrize("kind", [Examples, Rows])

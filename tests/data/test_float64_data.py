@@ -15,8 +15,8 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import dsgd
 from dsgd.data import Arrays, InputNoise, Libsvm, Table, from_hugging_face, from_torch, per_replica, with_validation
+from dsgd.provenance.fingerprint import key
 from dsgd.storage.run_folder import read_events
-from dsgd.training.provenance.fingerprint import key
 
 X, Y = np.arange(24).reshape(12, 2) % 7 / 7 - 1 / 3, np.arange(12) / 13 + 1 / 11
 PAIRS = TensorDataset(torch.from_numpy(X), torch.from_numpy(Y))
@@ -131,7 +131,7 @@ def test_a_changed_file_does_not_replace_the_data_that_were_read(change, tmp_pat
 
 def test_data_that_fit_only_in_float32_are_rounded(monkeypatch):
     x = np.random.default_rng(0).normal(size=(12, 2**12))
-    monkeypatch.setattr("dsgd.data.conversion.stacking.room_for_rows", lambda: 0.7 * x.nbytes)
+    monkeypatch.setattr("dsgd.data_arrays.conversion.stacking.room_for_rows", lambda: 0.7 * x.nbytes)
     pairs = [*zip(x, Y, strict=True)]
     with pytest.warns(UserWarning, match="rounded to float32"):
         assert (from_torch(pairs, pairs[:2]).load().train.in_float64().x == x.astype(np.float32)).all()

@@ -12,11 +12,11 @@ from torch.nn.functional import cross_entropy, mse_loss
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset, default_collate
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.data import GroupedDirichlet, HeldOut, IndexLists, LabelNoise, from_torch, per_replica
 from dsgd.errors import UserError
 from dsgd.metrics import METRICS
 from dsgd.models import Gpt, Mlp
-from dsgd.training.validation.fit import check
 
 DRAW = torch.Generator().manual_seed(0)
 X, Y = torch.randn(24, 4, generator=DRAW), torch.arange(24) % 3
@@ -48,7 +48,7 @@ def test_every_source_gives_the_same_data(name):
 
 
 def test_a_stream_without_end_is_refused_before_memory_ends(monkeypatch):
-    monkeypatch.setattr("dsgd.data.conversion.stacking.host_memory", lambda: 10**5)
+    monkeypatch.setattr("dsgd.data_arrays.conversion.stacking.host_memory", lambda: 10**5)
     with pytest.raises(UserError, match="limit"):
         from_torch(Stream(), PLAIN)
 

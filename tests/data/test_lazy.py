@@ -13,14 +13,14 @@ from torch.utils import data as torch_data
 from torch.utils.data import ConcatDataset, DataLoader, Dataset, Subset, TensorDataset
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.data import Dirichlet, HeldOut, Iid, LabelNoise, Shards, from_torch, per_replica
 from dsgd.data.lazy import rows
 from dsgd.ensemble.kernels.draws import generator_states
 from dsgd.errors import InputError, KnobError
 from dsgd.gossip import Local
-from dsgd.training.engine.loop import Stopped, simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.fit import sampler_of
+from dsgd.training.loop import Stopped, simulate
+from dsgd.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 pytestmark = pytest.mark.filterwarnings("ignore:This DataLoader will create")

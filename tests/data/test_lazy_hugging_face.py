@@ -5,8 +5,8 @@ import pytest
 import torch
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.data import Dirichlet, from_torch
-from dsgd.training.validation.fit import sampler_of
 
 datasets = pytest.importorskip("datasets")
 Image = pytest.importorskip("PIL.Image")

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.data import IndexLists, Libsvm
 from dsgd.data.files import libsvm
 from dsgd.data.overview import overview
 from dsgd.errors import UserError
-from dsgd.training.validation.fit import sampler_of
 
 pytestmark = pytest.mark.slow  # importing scikit-learn's reader takes a second
 

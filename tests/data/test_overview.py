@@ -6,9 +6,9 @@ import pytest
 
 import dsgd
 from dsgd.data import DataSet, Examples, HeldOut, InputNoise, LabelNoise, LongTail, NoData, Own, Regression, from_torch
-from dsgd.data.conversion.assembly import assembled
-from dsgd.data.described import Column, Description
 from dsgd.data.overview import overview
+from dsgd.data_arrays.conversion.assembly import assembled
+from dsgd.data_arrays.described import Column, Description
 from dsgd.reports.run import RunReport, render
 from dsgd.storage.run_record import read_record
 from tests.helpers.commands import SMALL

@@ -13,8 +13,8 @@ import torch
 
 import dsgd
 from dsgd.data import from_hugging_face, from_torch
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.task import Task
+from dsgd.learning_task.task import Task
+from dsgd.provenance.fingerprint import key
 
 IMAGES = [(np.full((4, 4), value, np.uint8), label) for value, label in ((0, 0), (255, 2), (51, 1))]
 

@@ -17,7 +17,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from dsgd.errors import UserError
 from dsgd.storage.run_folder import read_history
 

@@ -5,7 +5,7 @@ import pytest
 
 from dsgd.data import DATASETS, Digits, EmergingClasses, HeldOut, LabelNoise, LongTail, Text, Validated, from_torch
 from dsgd.data.builtin.text import DOMAINS
-from dsgd.data.representatives import in_blocks, representatives
+from dsgd.data_arrays.representatives import in_blocks, representatives
 
 SORTED = {
     "ten classes": np.repeat(np.arange(10), 100),

@@ -9,8 +9,8 @@ import pytest
 
 from dsgd.backends.local import LocalBackend
 from dsgd.data.builtin.river import RECORDED, STREAMS, SYNTHETIC, River
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy
-from dsgd.training.task import Task
 
 
 @pytest.mark.slow

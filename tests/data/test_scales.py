@@ -7,8 +7,8 @@ import pytest
 
 import dsgd
 from dsgd.data import Arrays, Libsvm, from_torch
-from dsgd.data.conversion.assembly import LOOKED_AT
 from dsgd.data.files.arrays import FileRows
+from dsgd.data_arrays.conversion.assembly import LOOKED_AT
 
 X, Y = np.random.default_rng(0).normal(size=(600, 40)), np.arange(600) % 2
 ONE_LARGE = X * [50, *[1] * 39]

@@ -7,7 +7,7 @@ import pytest
 
 from dsgd.data.derived.drift import DRIFTS, brightness, contrast, noise, rotation
 from dsgd.data.derived.stream import Stream
-from dsgd.data.examples import Examples
+from dsgd.data_arrays.examples import Examples
 from dsgd.ensemble.rng import generator
 
 X = np.arange(18, dtype=np.float32).reshape(2, 1, 3, 3)

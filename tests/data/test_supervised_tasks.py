@@ -9,9 +9,9 @@ from torch import nn
 from torch.nn import functional
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.data import Arrays, Dirichlet, from_hugging_face, from_torch
 from dsgd.errors import UserError
-from dsgd.training.validation.fit import sampler_of
 from tests.helpers.supervised import UNet, beside_plain_loop
 
 SEEDED = torch.Generator().manual_seed(0)

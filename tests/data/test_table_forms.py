@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from dsgd.data import Table
 from dsgd.data.overview import overview
 from dsgd.errors import UserError

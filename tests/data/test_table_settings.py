@@ -12,14 +12,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.config import load_config
+from dsgd.checks.fit import check, sampler_of
+from dsgd.config_parsing import load_config
 from dsgd.data import HeldOut, IndexLists, InputNoise, LabelNoise, Table
-from dsgd.data.described import Column
 from dsgd.data.files import table_files
+from dsgd.data_arrays.described import Column
 from dsgd.errors import UserError
 from dsgd.metrics import Accuracy
 from dsgd.training import Run, Task
-from dsgd.training.validation.fit import check, sampler_of
 from tests.helpers.tables import AB, V, advised, in_order, settled, write
 from tests.helpers.worlds import corrections_for
 from topologies import graph_from_file

@@ -6,16 +6,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dsgd.checks.data_line import data_line
+from dsgd.checks.fit import check
 from dsgd.data import ByColumn, Table
-from dsgd.data.conversion.spellings import MERGED
-from dsgd.data.encoding import Encoding
 from dsgd.data.groups import groups_of
 from dsgd.data.overview import overview
 from dsgd.data.preprocessing import preprocessing_of
+from dsgd.data_arrays.conversion.spellings import MERGED
+from dsgd.data_arrays.encoding import Encoding
 from dsgd.errors import UserError
 from dsgd.training import Run, Task
-from dsgd.training.validation.data_line import data_line
-from dsgd.training.validation.fit import check
 from tests.helpers.tables import V, settled, write
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")

@@ -8,8 +8,8 @@ import torch
 from torch.utils.data import DataLoader, Subset, TensorDataset
 
 from dsgd.data import from_torch
-from dsgd.data.conversion.loaders import is_dataset
 from dsgd.data.returned import data_set_of
+from dsgd.data_arrays.conversion.loaders import is_dataset
 from dsgd.errors import InputError
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -45,7 +45,7 @@ def test_arrays_give_what_their_rows_give(name, limit):
 
 def test_no_form_of_arrays_is_read_row_by_row(monkeypatch):
     reads = []
-    monkeypatch.setattr("dsgd.data.conversion.items.pair", lambda item, i, name: reads.append(i) or item)
+    monkeypatch.setattr("dsgd.data_arrays.conversion.items.pair", lambda item, i, name: reads.append(i) or item)
     whole = TensorDataset(torch.tensor(X), torch.tensor(Y))
     some = Subset(Subset(whole, torch.tensor([5, -1, 7, 9])), [3, 1, 2])
     forms = [(X, Y), (X, Y, X[:9], Y[:9]), ({"a": (X, Y), "b": (X, Y)}, whole), (DataLoader(whole, 4, True), some)]

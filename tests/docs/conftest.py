@@ -7,5 +7,5 @@ import pytest
 def size(request, monkeypatch):
     """How an example is run. A short equivalence also takes few Lanczos steps, which have no option."""
     if request.param == "short":
-        monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 3)
+        monkeypatch.setattr("dsgd.sam_equivalence.plan.MOST_LANCZOS_STEPS", 3)
     return request.param

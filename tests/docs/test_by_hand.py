@@ -11,7 +11,7 @@ from safetensors.torch import load_file
 from torch import nn
 
 import dsgd
-from dsgd.training.engine.twins.points import rotation_of_replicas
+from dsgd.training.twins.points import rotation_of_replicas
 
 ROOT = Path(__file__).parents[2]
 SCRIPT = str(ROOT / "docs" / "examples" / "by_hand.py")

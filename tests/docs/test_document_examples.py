@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dsgd.cli.results.browser import NAMES
-from dsgd.config import read
+from dsgd.config_parsing import read
 from dsgd.storage.safe_yaml import read_text
 from tests.helpers.page_warnings import check_printed, warnings_as_errors
 

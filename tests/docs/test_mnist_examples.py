@@ -12,7 +12,7 @@ from benchmarks.mnist import EXAMPLES, accuracy, names_in
 from benchmarks.mnist.loops import RULES, TORCH_RULES, CnnLoop, SoftmaxLoop, between_minus_one_and_one
 from dsgd.data import DataSet, Examples, Mnist
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 pytestmark = pytest.mark.slow
 

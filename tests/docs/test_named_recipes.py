@@ -13,8 +13,8 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.storage.safe_yaml import read_text
-from dsgd.training.validation.fit import sampler_of
 from topologies import RandomPull
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guides" / "recipes.md").read_text("utf-8")

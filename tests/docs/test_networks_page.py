@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dsgd import Run
-from dsgd.training.validation.fit import check_mixing
+from dsgd.checks.fit import check_mixing
 
 PAGE = (Path(__file__).parents[2] / "docs" / "networks" / "index.md").read_text(encoding="utf-8")
 KINDS = {

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.config import changes
+from dsgd.config_parsing import changes
 from dsgd.study import Key
 from tests.docs.test_document_examples import ROOT, commands
 from tests.helpers.page_warnings import check_printed, warnings_as_errors
@@ -22,7 +22,7 @@ RUNS = [words for words in LINES if words[0] == "run"]
 @pytest.mark.slow
 @pytest.mark.parametrize(("words", "method"), [*zip(RUNS, ("C-SGD, lr 0.1", "C-SGD", "C-SGD, slow head"), strict=True)])
 def test_the_runs_are_arms_of_the_study(words, method, monkeypatch):
-    monkeypatch.setattr("dsgd.config.check_run", lambda run: None)  # which loads the images
+    monkeypatch.setattr("dsgd.config_parsing.check_run", lambda run: None)  # which loads the images
     run = dsgd.load_config(ROOT / words[1], words[2:-2])
     arm = study().runs(replace(study().presets["standard"], seed=0))[Key(part="cause", seed=0, method=method)]
     assert replace(run, metrics=arm.metrics, measure_every=arm.measure_every, evaluation="full") == arm

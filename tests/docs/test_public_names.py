@@ -35,7 +35,7 @@ def test_the_reference_shows_only_what_packages_export():
     assert unexported(REFERENCE) == IN_MODULES, "add a new object to the `__all__` of its package"
 
 
-@pytest.mark.parametrize("name", ["dsgd.training.spec.RunSpec", "dsgd.training.modifiers.Modifier"])
+@pytest.mark.parametrize("name", ["dsgd.settings.spec.RunSpec", "dsgd.stepping.modifiers.Modifier"])
 def test_an_internal_class_is_neither_exported_nor_shown(name):
     assert unexported(api.objects(name)) == {name}
     assert name.rpartition(".")[2] not in REFERENCE

@@ -23,7 +23,7 @@ def shortened(command):
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_parts", "undrawn")
 def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys, monkeypatch):
-    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 3)
+    monkeypatch.setattr("dsgd.sam_equivalence.plan.MOST_LANCZOS_STEPS", 3)
     with warnings_as_errors("README.md", "short"):
         table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
     shown, printed = table

@@ -14,7 +14,7 @@ from docs.extension.pages import COMMAND, PART, ROOT, filled, outdated
 from docs.extension.prose import markdown
 from dsgd.algorithms import AlgorithmTraits
 from dsgd.cli.info.list import TABLES, entries
-from dsgd.training.settings.registry import KINDS, OURS
+from dsgd.settings.registry import KINDS, OURS
 
 PAGES = {page.relative_to(ROOT).as_posix(): page.read_text("utf-8") for page in (ROOT / "docs").rglob("*.md")}
 

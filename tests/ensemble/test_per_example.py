@@ -21,7 +21,7 @@ from dsgd.ensemble.per_example import clipped_sum
 from dsgd.ensemble.threads import side_by_side
 from dsgd.gossip import Local
 from dsgd.models import Cnn, Gpt, Mlp
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 SHAPE, CLASSES, SIZES = (1, 4, 4), 4, [5, 0, 2]
 ROWS = [(0, 0), (0, 1), (0, 2)]

@@ -7,7 +7,7 @@ import pytest
 from dsgd.backends.local import LocalBackend
 from dsgd.ensemble import resources
 from dsgd.ensemble.threads import usable_cores
-from dsgd.study.sweeps.trainer import default_workers
+from dsgd.sweeps.trainer import default_workers
 
 
 @pytest.mark.parametrize(

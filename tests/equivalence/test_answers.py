@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from dsgd.sam_equivalence.answer import answer_of, sentences_of
+from dsgd.sam_equivalence.figure import figure_of
+from dsgd.sam_equivalence.findings import side_of
+from dsgd.sam_equivalence.found import Found
+from dsgd.sam_equivalence.notes import caveats_of, details_of
+from dsgd.sam_equivalence.plan import Plan
+from dsgd.sam_equivalence.tables import digits, hundredths, percent, table_of
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.answer import answer_of, sentences_of
-from dsgd.study.equivalence.figure import figure_of
-from dsgd.study.equivalence.findings import side_of
-from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.notes import caveats_of, details_of
-from dsgd.study.equivalence.plan import Plan
-from dsgd.study.equivalence.tables import digits, hundredths, percent, table_of
 from tests.helpers import planted_arms
 
 TWINS = ("centralized", "rotated")

@@ -15,10 +15,10 @@ from torch import nn
 import dsgd
 from dsgd.errors import KnobError
 from dsgd.metrics import GradientNoise
-from dsgd.study.equivalence.answer import answer_of, sentences_of
-from dsgd.study.equivalence.figure import draw_figure, scaling_panels
-from dsgd.study.equivalence.plan import Plan
-from dsgd.study.equivalence.trends import trends_of, with_exponents
+from dsgd.sam_equivalence.answer import answer_of, sentences_of
+from dsgd.sam_equivalence.figure import draw_figure, scaling_panels
+from dsgd.sam_equivalence.plan import Plan
+from dsgd.sam_equivalence.trends import trends_of, with_exponents
 from tests.helpers import readme
 from tests.helpers.planted_arms import WOBBLE, arm, history
 

@@ -14,8 +14,8 @@ from numpy.polynomial.hermite_e import hermegauss
 from torch import nn
 
 import dsgd
-from dsgd.study.equivalence.answer import sentences_of
-from dsgd.study.equivalence.plan import Plan
+from dsgd.sam_equivalence.answer import sentences_of
+from dsgd.sam_equivalence.plan import Plan
 
 ROOT = Path(__file__).parents[2]
 RUN = (

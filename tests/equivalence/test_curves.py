@@ -13,9 +13,9 @@ import dsgd
 from dsgd.metrics import Accuracy
 from dsgd.reports.figures import COLOURS, INK
 from dsgd.reports.paper import drawn
-from dsgd.study.equivalence import comparison_figure, curves, figure
-from dsgd.study.equivalence.curves import panels_of
-from dsgd.study.equivalence.plan import Plan
+from dsgd.sam_equivalence import comparison_figure, curves, figure
+from dsgd.sam_equivalence.curves import panels_of
+from dsgd.sam_equivalence.plan import Plan
 from tests.helpers.planted_arms import arm, history, in_sweep
 
 QUICK = {"seeds": 1, "points": 1, "examples": 16, "progress": False, "lr_factors": []}
@@ -59,7 +59,7 @@ def test_few_seeds_are_drawn_singly_and_no_interval_leaves_the_axes(monkeypatch,
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_curves_are_those_of_plain_pytorch_and_change_no_other_number(small, tmp_path, monkeypatch):
-    monkeypatch.setattr("dsgd.study.equivalence.plan.CURVE_EXAMPLES", 50)
+    monkeypatch.setattr("dsgd.sam_equivalence.plan.CURVE_EXAMPLES", 50)
     run = small(n=2, lr=0.5)
     found = dsgd.equivalence(run, **QUICK, out=tmp_path)
     course = found.arms[8].course

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from dsgd.study.equivalence.answer import answer_of
-from dsgd.study.equivalence.failures import failed_models
+from dsgd.sam_equivalence.answer import answer_of
+from dsgd.sam_equivalence.failures import failed_models
 from tests.helpers.planted_arms import arm, history
 
 AT_CHANCE = 0.1, 2.3, 2.3

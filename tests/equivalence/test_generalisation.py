@@ -10,16 +10,16 @@ import numpy as np
 import pytest
 from scipy import stats
 
+from dsgd.sam_equivalence.answer import answer_of, further_findings, sentences_of
+from dsgd.sam_equivalence.assumptions import CHECKS
+from dsgd.sam_equivalence.findings import excludes
+from dsgd.sam_equivalence.found import Found
+from dsgd.sam_equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
+from dsgd.sam_equivalence.plan import Plan
+from dsgd.sam_equivalence.power import chance_to_decide, seeds_to_decide
+from dsgd.sam_equivalence.screen import in_text
+from dsgd.sam_equivalence.tables import table_of
 from dsgd.statistics import t_interval
-from dsgd.study.equivalence.answer import answer_of, further_findings, sentences_of
-from dsgd.study.equivalence.assumptions import CHECKS
-from dsgd.study.equivalence.findings import excludes
-from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.intervals import difference_interval, error_of_test_set, ratio_of_means
-from dsgd.study.equivalence.plan import Plan
-from dsgd.study.equivalence.power import chance_to_decide, seeds_to_decide
-from dsgd.study.equivalence.screen import in_text
-from dsgd.study.equivalence.tables import table_of
 from tests.equivalence.test_answers import notes_of
 from tests.helpers.planted_arms import arm, history, in_sweep
 

@@ -2,10 +2,10 @@
 
 from dsgd.reports.figures import Figure
 from dsgd.reports.pages import Table
-from dsgd.study.equivalence.findings import Arm
-from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.notes import caveats_of
-from dsgd.study.equivalence.plan import Plan
+from dsgd.sam_equivalence.findings import Arm
+from dsgd.sam_equivalence.found import Found
+from dsgd.sam_equivalence.notes import caveats_of
+from dsgd.sam_equivalence.plan import Plan
 from tests.helpers.planted_arms import arm, history
 
 

@@ -11,8 +11,8 @@ from dsgd.algorithms import ALGORITHMS
 from dsgd.errors import KnobError
 from dsgd.gossip.strategies import Partial
 from dsgd.metrics import Explained
-from dsgd.study.equivalence.assumptions import broken
-from dsgd.study.equivalence.plan import Plan, plans_of
+from dsgd.sam_equivalence.assumptions import broken
+from dsgd.sam_equivalence.plan import Plan, plans_of
 from dsgd.training.run import twin_names
 from tests.helpers.algorithms import fitting
 

@@ -10,8 +10,8 @@ import dsgd
 from dsgd.algorithms import ALGORITHMS, Centralized
 from dsgd.errors import KnobError
 from dsgd.metrics import Accuracy
-from dsgd.study.equivalence.plan import Plan, plans_of
-from dsgd.study.equivalence.rivals import centralized_run, twin_is_centralized
+from dsgd.sam_equivalence.plan import Plan, plans_of
+from dsgd.sam_equivalence.rivals import centralized_run, twin_is_centralized
 from tests.equivalence.test_command import net, realistic
 from tests.equivalence.test_plan import ONE_CYCLE, STEP
 from tests.helpers.algorithms import fitting

@@ -8,12 +8,12 @@ import pytest
 
 import dsgd
 from dsgd.errors import KnobError
+from dsgd.sam_equivalence.answer import answer_of
+from dsgd.sam_equivalence.figure import draw_figure, scaling_panels
+from dsgd.sam_equivalence.findings import arm_of
+from dsgd.sam_equivalence.tables import settings_table, table_of
+from dsgd.sam_equivalence.trends import swept_gaps, trends_of, with_exponents
 from dsgd.study import Key
-from dsgd.study.equivalence.answer import answer_of
-from dsgd.study.equivalence.figure import draw_figure, scaling_panels
-from dsgd.study.equivalence.findings import arm_of
-from dsgd.study.equivalence.tables import settings_table, table_of
-from dsgd.study.equivalence.trends import swept_gaps, trends_of, with_exponents
 from tests.helpers.planted_arms import TWINS, arm, completed, history
 
 QUICK = {"seeds": 2, "examples": 16, "progress": False, "lr_factors": [], "baseline": False}

@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from dsgd.config import changes
+from dsgd.config_parsing import changes
 from dsgd.study import conduct, find_study
 from dsgd.study.discovery import study_files
 

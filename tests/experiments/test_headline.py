@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from dsgd.config import changes
+from dsgd.config_parsing import changes
 from dsgd.data import Cifar10, Digits, Resized, Shards
 from dsgd.models import ImagenetResNet
 from dsgd.study import Key, Measured, Verdicts, conduct

@@ -15,21 +15,21 @@ from random import Random
 import pytest
 
 from dsgd import clock
+from dsgd.analysis import histories
 from dsgd.backends import train
 from dsgd.data import NoData
 from dsgd.declarations import declared
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.sam import Sam
+from dsgd.learning_task.task import Task
 from dsgd.metrics import StabilityEdge
 from dsgd.models import Quadratic
+from dsgd.optim.learning_rates import Constant
 from dsgd.study import Key, Results
-from dsgd.study.analysis import histories
 from dsgd.study.discovery import StudyTraits
 from dsgd.study.report import paragraphs
 from dsgd.study.runner import Figure, find_study
-from dsgd.training.recipe.learning_rates import Constant
 from dsgd.training.run import Run
-from dsgd.training.task import Task
 from tests.helpers.committed import agree, claims_of, pairs_of, sentences_in
 from tests.helpers.planted.change import within
 from topologies import OnePeerExponential, Static, Topology

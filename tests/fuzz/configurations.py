@@ -16,15 +16,15 @@ from dsgd.backends import BACKENDS
 from dsgd.data import AUGMENTATIONS, PARTITIONS
 from dsgd.gossip.strategies import GOSSIPS
 from dsgd.gradients import GRADIENTS
+from dsgd.learning_task.losses import LOSSES
+from dsgd.learning_task.pretraining import PRETRAININGS
+from dsgd.learning_task.task import TASKS
 from dsgd.metrics import METRICS
 from dsgd.models import MODELS
-from dsgd.training.recipe.learning_rates import LEARNING_RATES
-from dsgd.training.recipe.losses import LOSSES
-from dsgd.training.recipe.optimizers import OPTIMIZERS
-from dsgd.training.recipe.pretraining import PRETRAININGS
+from dsgd.optim.learning_rates import LEARNING_RATES
+from dsgd.optim.optimizers import OPTIMIZERS
+from dsgd.settings import parts
 from dsgd.training.run import TWINS
-from dsgd.training.settings import parts
-from dsgd.training.task import TASKS
 from tests.fuzz import hostile
 from topologies import GRAPHS, SCHEDULES, WEIGHTS, knobs_of
 

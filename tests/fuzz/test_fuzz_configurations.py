@@ -14,8 +14,8 @@ from collections import Counter
 import pytest
 import yaml
 
-from dsgd.config.sweeps import read_sweep
-from dsgd.study.sweeps import timing
+from dsgd.config_parsing.sweeps import read_sweep
+from dsgd.sweeps import timing
 from tests.fuzz.configurations import drawn
 from tests.fuzz.guarded import answered, contents
 from tests.helpers.waiting import DEADLINE

@@ -16,9 +16,9 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Consensus
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.algorithms import paired
 from tests.helpers.matrices import in_turn
 from tests.helpers.post import Office, everywhere

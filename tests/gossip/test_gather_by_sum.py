@@ -5,7 +5,7 @@ import math
 import pytest
 import torch
 
-from dsgd.training.engine.gathering import gathered
+from dsgd.training.gathering import gathered
 from tests.helpers.post import Office, Threads, everywhere
 
 BLOCKS = (0, 3), (1,), (2, 4)

@@ -14,10 +14,10 @@ from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local, mixing
 from dsgd.gossip.mixing import Neighbours, mixed, neighbours, way_of
 from dsgd.gradients import Estimate, LookSam, Plain, Vasso
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.recipe.optimizers import AdamW, Sgd
+from dsgd.optim.learning_rates import Constant
+from dsgd.optim.optimizers import AdamW, Sgd
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.matrices import in_turn
 from topologies import RandomMatching, Topology
 

@@ -10,14 +10,14 @@ from dsgd.data import NoData
 from dsgd.ensemble.state import STATISTICS, When
 from dsgd.gossip import Local
 from dsgd.gossip.strategies import GOSSIPS, Adaptive, Once, Partial, Phases, Plan, Repeated, Until
+from dsgd.learning_task.task import Task
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.engine.batched_runs import BatchedRuns, packs
-from dsgd.training.engine.gathering import local_state
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant, Cosine, Multistep
+from dsgd.optim.learning_rates import Constant, Cosine, Multistep
+from dsgd.training.batched_runs import BatchedRuns, packs
+from dsgd.training.gathering import local_state
+from dsgd.training.loop import simulate
 from dsgd.training.run import Run
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 from tests.gossip.test_quarantine import spoilt
 from tests.helpers.post import everywhere
 from tests.helpers.rows import near

@@ -13,8 +13,8 @@ from dsgd.gossip import KEPT, Local, Quarantine
 from dsgd.gossip.compression import COMPRESSORS, Compressed, RandomK, Sign, TopK, Uncompressed
 from dsgd.gossip.distributed.messages import HEADER
 from dsgd.gossip.mean_of import MeanOf
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.fleets import FAILING
 from tests.helpers.post import Office, everywhere
 from topologies import Mean, Topology

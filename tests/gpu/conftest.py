@@ -26,7 +26,7 @@ def gpu(request):
 @pytest.fixture
 def short_lanczos(monkeypatch):
     """An equivalence takes two Lanczos steps: later ones repeat their operations."""
-    monkeypatch.setattr("dsgd.study.equivalence.plan.MOST_LANCZOS_STEPS", 2)
+    monkeypatch.setattr("dsgd.sam_equivalence.plan.MOST_LANCZOS_STEPS", 2)
 
 
 @pytest.fixture

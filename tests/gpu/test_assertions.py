@@ -11,7 +11,7 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.errors import GpuError, KnobError
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.host import outside_gpu, train_on_cpu
 
 pytestmark = pytest.mark.gpu

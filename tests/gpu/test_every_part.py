@@ -12,9 +12,9 @@ from dsgd.ensemble import Noise, as_rows
 from dsgd.gossip import Local
 from dsgd.metrics import Drift
 from dsgd.models import Cosine, Mlp
-from dsgd.training.engine.gathering import gather_parameters
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.settings.registry import KINDS
+from dsgd.settings.registry import KINDS
+from dsgd.training.gathering import gather_parameters
+from dsgd.training.simulation import Simulation
 from tests.helpers.host import outside_gpu, train_on_both
 from tests.helpers.node_loops import example
 from tests.helpers.own_algorithms import Median, Weighed

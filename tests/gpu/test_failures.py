@@ -12,7 +12,7 @@ import dsgd
 from benchmarks.simulated_gpu import gpu as simulated
 from dsgd.errors import GpuError
 from dsgd.storage.run_folder import read_summary
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.architectures import conv_norm, head
 from tests.helpers.commands import SMALL
 from tests.helpers.fleets import close
@@ -45,7 +45,7 @@ def convolutional():
     ["run compile=true", "run --sweep", "equivalence --seeds=1 --points=1 --examples=8 --lr-factors=none"],
 )
 def test_the_printed_command_continues_from_the_last_checkpoint(gpu, dsgd_command, monkeypatch, command):
-    monkeypatch.setattr("dsgd.study.sweeps.trainer.holds_much_gpu_memory", lambda device: True)
+    monkeypatch.setattr("dsgd.sweeps.trainer.holds_much_gpu_memory", lambda device: True)
     status, _, err = dsgd_command(
         *command.split(), *SMALL, "topology.n=3", "steps=4", "checkpoint_every=2", "--out", "run"
     )

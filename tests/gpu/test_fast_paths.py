@@ -12,7 +12,7 @@ import dsgd
 from benchmarks.simulated_gpu import gpu as simulated
 from dsgd.ensemble.kernels.cuda_graphs import cuda_graph
 from dsgd.gossip.mixing import mixed, neighbours
-from dsgd.training.engine.batched_runs import packs
+from dsgd.training.batched_runs import packs
 from tests.helpers.architectures import Joined, concatenate, head
 from tests.helpers.recurrent import SMALL_METRICS
 from topologies import Static, Topology

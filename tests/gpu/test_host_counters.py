@@ -10,9 +10,9 @@ from benchmarks.simulated_gpu import Gpu, install
 from dsgd.backends import LocalBackend
 from dsgd.gossip import Local
 from dsgd.selftest.checks import CHECKS
-from dsgd.training.engine.gathering import local_state
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.gathering import local_state
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.fleets import CPU, Keeping, close
 from tests.helpers.host import outside_gpu, train_on, train_on_cpu
 from tests.helpers.post import everywhere
@@ -46,7 +46,7 @@ def test_no_step_waits_but_the_first_after_a_resume(small, name, no_waiting):
 
 def test_a_checkpoint_with_fused_groups_resumes_without_them(small):
     run, keeper = small(model="linear", steps=4, lr=0.01, metrics=(), **PARTS["fused"]), Keeping(2)
-    with outside_gpu(), patch("dsgd.training.recipe.torch_stacks._is_unmodified", return_value=False):
+    with outside_gpu(), patch("dsgd.optim.torch_stacks._is_unmodified", return_value=False):
         expected = CPU.train(run, keeper=keeper)
     assert "2 bool fused" in keeper.worlds[0].ensemble.memory["optimizer"]
     found = LocalBackend("cuda").train(run, world=keeper.worlds[0])

@@ -6,7 +6,7 @@ import pytest
 
 import dsgd
 from dsgd.backends.local import LocalBackend
-from dsgd.training.engine.batched_runs import BatchedRuns
+from dsgd.training.batched_runs import BatchedRuns
 from tests.helpers.mixed_stacks import CASES, accepted, check_each_as_alone
 
 pytestmark = pytest.mark.gpu

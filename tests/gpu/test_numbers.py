@@ -9,8 +9,8 @@ from dsgd.backends import train
 from dsgd.ensemble.kernels.cuda_graphs import Captured, cuda_graph, launch_bound
 from dsgd.ensemble.kernels.linear_layers import Stacked
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.optimizers import AdamW
+from dsgd.optim.optimizers import AdamW
+from dsgd.training.simulation import Simulation
 from topologies import OnePeerExponential, Static, Topology
 
 pytestmark = pytest.mark.gpu

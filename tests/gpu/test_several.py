@@ -14,9 +14,9 @@ from dsgd.backends import worker
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.backends.supervisor import BackendError, supervise
 from dsgd.ensemble.rng import normal_rows
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
 from dsgd.training.memory import footprint_of
+from dsgd.training.simulation import Simulation
 from tests.helpers.fleets import FAILING, Keeping, Kept, close, patient_terms
 from tests.helpers.host import train_on_cpu
 from tests.helpers.post import everywhere

@@ -4,7 +4,7 @@ import pytest
 
 from dsgd.gossip import Local
 from dsgd.models import Mlp
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.estimates import CPU
 
 

@@ -14,7 +14,7 @@ from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import dsgd
-from dsgd.config import load_config
+from dsgd.config_parsing import load_config
 from dsgd.data import Digits, NoData
 from dsgd.ensemble.kernels.draws import Pass, drawing
 from dsgd.ensemble.perturbations import Noise
@@ -26,8 +26,8 @@ from dsgd.gradients.stationary_spread import stationary_spread
 from dsgd.models import Quadratic
 from dsgd.parallel.optimizers import check_many_models
 from dsgd.training import Run, Sgd, Task
-from dsgd.training.engine.gathering import gather_parameters
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.gathering import gather_parameters
+from dsgd.training.simulation import Simulation
 from tests.helpers.forks import ended
 from topologies import OnePeerExponential, Periodic, Static, Topology
 

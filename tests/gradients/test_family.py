@@ -32,9 +32,9 @@ from dsgd.gradients.unified_sam import UnifiedSam
 from dsgd.gradients.usam import Usam
 from dsgd.gradients.vasso import Vasso
 from dsgd.models import Mlp
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.learning_rates import Constant
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.simulation import Simulation
 from tests.helpers.algorithms import PER_REPLICA
 from tests.helpers.estimates import CPU, START, Quadratics, at, estimated, numbers
 

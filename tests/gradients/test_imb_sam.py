@@ -11,8 +11,8 @@ from dsgd.ensemble.params import norm
 from dsgd.gossip import Local
 from dsgd.gradients.imb_sam import ImbSam
 from dsgd.gradients.plain import Plain
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.task import Task
+from dsgd.learning_task.task import Task
+from dsgd.training.simulation import Simulation
 from tests.helpers.estimates import CPU, estimated, imbalanced, numbers
 
 

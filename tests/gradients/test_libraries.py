@@ -13,7 +13,7 @@ from dsgd.ensemble.state import When
 from dsgd.gradients.gsam import Gsam
 from dsgd.gradients.look_sam import LookSam
 from dsgd.gradients.sam import Sam
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
 from tests.helpers.estimates import estimated
 
 

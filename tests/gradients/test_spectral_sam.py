@@ -11,21 +11,21 @@ from torch import nn
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 import dsgd
+from dsgd.checks.constraints.baseline import why_no_baseline
+from dsgd.checks.fit import sampler_of
 from dsgd.data import Digits
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
 from dsgd.gradients import SpectralSam
 from dsgd.gradients.spectral_sam import spectral_bands
 from dsgd.models import Mlp
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording.checkpoints import latest, save
 from dsgd.reports.run import kicker
 from dsgd.storage.run_record import read_record
-from dsgd.study.setting import setting_line
-from dsgd.training.constraints.baseline import why_no_baseline
-from dsgd.training.engine.checkpoint_schedule import state_bytes
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import origin
-from dsgd.training.validation.fit import sampler_of
+from dsgd.sweeps.results.setting import setting_line
+from dsgd.training.checkpoint_schedule import state_bytes
+from dsgd.training.simulation import Simulation
 from tests.helpers.own_modules import CPU, built
 from tests.helpers.worlds import world_after
 from topologies import Topology, spectrum

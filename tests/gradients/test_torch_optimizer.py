@@ -24,7 +24,7 @@ from dsgd.gradients.rsgs import Rsgs
 from dsgd.gradients.sam import Sam
 from dsgd.gradients.tram import Tram
 from dsgd.gradients.vasso import Vasso
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
 from tests.helpers.algorithms import PER_REPLICA
 from tests.helpers.matrices import in_turn
 

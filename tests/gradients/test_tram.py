@@ -16,10 +16,10 @@ from dsgd.gradients.ascent import fisher_moved
 from dsgd.gradients.fisher_sam import FisherSam
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.tram import Tram, divergence, noisy
+from dsgd.learning_task.task import Task
 from dsgd.models import Mlp, NeuralLm
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.task import Task
+from dsgd.optim.learning_rates import Constant
+from dsgd.training.simulation import Simulation
 from tests.helpers.estimates import CPU, estimated
 
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from dsgd.analysis.histories import squared_mean
 from dsgd.backends import train
 from dsgd.data import NoData
 from dsgd.ensemble.objective import Batch, network
@@ -15,13 +16,12 @@ from dsgd.ensemble.state import When
 from dsgd.gradients.covariance import Replay, Stationary
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.learning_task.pretraining import Scratch
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp, Quadratic
 from dsgd.storage.snapshots import snapshot_path, write_leaves
-from dsgd.study.analysis.histories import squared_mean
-from dsgd.training.recipe.pretraining import Scratch
 from dsgd.training.run import Run
-from dsgd.training.task import Task
 from topologies import Static, Topology
 
 LAYOUT = Layout(("w",), ((5,),))

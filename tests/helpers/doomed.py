@@ -14,7 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from dsgd.gossip.distributed.transport import Gloo
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
 from tests.helpers.waiting import DEADLINE, MOMENT, until
 
 

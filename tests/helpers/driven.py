@@ -17,7 +17,7 @@ from typing import Any
 
 from dsgd.backends import ray_actors, ray_cluster, ray_fleet
 from dsgd.backends.supervisor import supervise
-from dsgd.config import load, resolved
+from dsgd.config_parsing import load, resolved
 from dsgd.storage.run_folder import RunFolder
 from tests.helpers.doomed import Doomed, gated
 from tests.helpers.waiting import DEADLINE, until

@@ -20,13 +20,13 @@ from dsgd.data import Digits
 from dsgd.data.builtin import fashion_mnist
 from dsgd.data.builtin.archives import ARCHIVES
 from dsgd.data.builtin.fashion_mnist import INSTALLED
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
-from dsgd.study.sweeps import timing
-from dsgd.training.provenance import own_modules, plugins
+from dsgd.provenance import own_modules, plugins
+from dsgd.settings.registry import KINDS
+from dsgd.sweeps import timing
 from dsgd.training.run import PARTS, Run
-from dsgd.training.settings.registry import KINDS
-from dsgd.training.task import Task
 from tests.helpers.archives import serve_archives
 from tests.helpers.forks import forking
 from tests.helpers.machine import REAL_DATA

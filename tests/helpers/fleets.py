@@ -10,8 +10,8 @@ from dsgd.backends.processes import ChildPlace, ProcessesBackend
 from dsgd.backends.supervisor import Terms, supervise
 from dsgd.gossip.compression import RandomK
 from dsgd.metrics import Consensus
-from dsgd.training.engine.simulation import World
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.optimizers import Sgd
+from dsgd.training.simulation import World
 from tests.helpers.algorithms import paired
 from tests.helpers.own_algorithms import Squeezed
 from tests.helpers.rows import near

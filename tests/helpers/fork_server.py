@@ -23,5 +23,5 @@ MODULES = (
 with without_collector():
     for name in MODULES:
         import_module(name)
-    import_module("dsgd.training.provenance.fingerprint").source_digest()
+    import_module("dsgd.provenance.fingerprint").source_digest()
     gc.freeze()  # a collection in a fork would search all these objects, and copy their pages

@@ -16,7 +16,7 @@ from dsgd.ensemble import norm
 from dsgd.ensemble.rng import normal_rows
 from dsgd.errors import Diverged
 from dsgd.gradients import GRADIENTS, Estimate, Gsam, Rsgs
-from dsgd.training.recipe.optimizers import OPTIMIZERS
+from dsgd.optim.optimizers import OPTIMIZERS
 from tests.helpers.algorithms import fitting
 from tests.helpers.rows import near
 

@@ -9,8 +9,8 @@ from torch.func import functional_call
 from torch.nn.functional import cross_entropy
 
 import dsgd
+from dsgd.checks.fit import sampler_of
 from dsgd.ensemble.rng import normal_rows
-from dsgd.training.validation.fit import sampler_of
 
 GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "extending.md"
 SMALL = {

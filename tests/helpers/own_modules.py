@@ -16,11 +16,11 @@ from torch.nn.utils import parametrizations, prune
 from torch.utils.checkpoint import checkpoint
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.data import per_replica
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import stream_key
-from dsgd.training.feed import Feed
-from dsgd.training.validation.fit import check
+from dsgd.learning_task.feed import Feed
 
 CPU, W, LR = torch.device("cpu"), np.array([[0.7, 0.3], [0.3, 0.7]]), 0.3
 _numbers = np.random.default_rng(0)

@@ -4,10 +4,10 @@ import math
 from dataclasses import replace
 from itertools import product
 
-from dsgd.study.equivalence.comparison import compared
-from dsgd.study.equivalence.final_models import EXAMPLE_COLUMNS, with_final_models
-from dsgd.study.equivalence.findings import DSGD, arm_of, column_of
-from dsgd.study.equivalence.trends import with_exponents
+from dsgd.sam_equivalence.comparison import compared
+from dsgd.sam_equivalence.final_models import EXAMPLE_COLUMNS, with_final_models
+from dsgd.sam_equivalence.findings import DSGD, arm_of, column_of
+from dsgd.sam_equivalence.trends import with_exponents
 
 TWINS = ("centralized", "rotated")
 WOBBLE = (-0.02, 0.0, 0.01, 0.02, -0.01)

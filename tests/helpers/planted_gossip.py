@@ -10,7 +10,7 @@ from dsgd.data import NoData
 from dsgd.gossip import Local
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Quadratic
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.worlds import CPU
 
 

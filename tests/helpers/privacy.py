@@ -6,7 +6,7 @@ import torch
 import dsgd
 from dsgd.data import Shards, from_torch
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 
 def examples(count=64):

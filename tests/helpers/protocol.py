@@ -9,8 +9,8 @@ import torch
 from dsgd.data import Digits
 from dsgd.gossip import Local
 from dsgd.study import Key, find_study
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation
 from tests.helpers.host import outside_gpu
 from tests.helpers.torch_resnet import logits
 

@@ -11,7 +11,7 @@ from dsgd.data import DataSet, Examples
 from dsgd.gossip import Local
 from dsgd.gradients import Estimate, Plain
 from dsgd.models import Linear
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from topologies import Static, Topology
 
 N, FEATURES, EACH = 8, 3, 4

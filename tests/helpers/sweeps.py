@@ -7,7 +7,7 @@ from pathlib import Path
 import dsgd
 from dsgd.cli.results.sweep_tables import read_outcome
 from dsgd.storage.run_folder import read_events
-from dsgd.study.run_store import read_store
+from dsgd.sweeps.results.run_store import read_store
 
 TINY = {"task": {"name": "digits", "train_size": 64}, "model": "linear", "n": 3, "batch_size": 4, "measure_every": 4}
 WORDS = ["task=digits", "task.train_size=64", "model=linear", "n=3", "batch_size=4", "measure_every=4"]

@@ -6,10 +6,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dsgd.config import load_config
+from dsgd.checks.fit import check
+from dsgd.config_parsing import load_config
 from dsgd.data import Table
 from dsgd.errors import ConfigError, UserError
-from dsgd.training.validation.fit import check
 
 V = [str(k * 7 % 11) for k in range(24)]
 AB = ["a", "b"] * 12

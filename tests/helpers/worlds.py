@@ -7,6 +7,7 @@ from pathlib import Path
 import torch
 
 from dsgd.gossip import Local
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording import checkpoints
 from dsgd.recording.checkpoints import save
 from dsgd.recording.stored.evidence import Evidence
@@ -15,9 +16,8 @@ from dsgd.recording.stored.opening import OpenRun
 from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.storage.identity_file import IDENTITY
 from dsgd.storage.manifest import MANIFEST
-from dsgd.study.sweeps.catalog import CATALOG
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import origin
+from dsgd.sweeps.catalog import CATALOG
+from dsgd.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 FILES = (checkpoints.TENSORS, checkpoints.STATE, MANIFEST)

@@ -6,7 +6,7 @@ import pytest
 
 import dsgd
 from dsgd.data import from_torch
-from dsgd.study.equivalence.curves import panels_of
+from dsgd.sam_equivalence.curves import panels_of
 from tests.helpers.language_models import TOKENS
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:lr. the learning rate")]

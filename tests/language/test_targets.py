@@ -12,7 +12,7 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.data import from_torch
 from dsgd.errors import KnobError
-from dsgd.study.sweeps import StudyError
+from dsgd.sweeps import StudyError
 from tests.helpers import language_models as models
 from tests.helpers.language_models import CHARACTERS, TOKENS, text_task
 from tests.helpers.supervised import beside_plain_loop, flat
@@ -132,7 +132,7 @@ def test_the_shift_is_judged_alike_if_the_loss_repeats_only_up_to_rounding(tmp_p
 def test_a_folder_that_was_trained_with_a_double_shift_opens_also_after_a_refused_resume(tmp_path, monkeypatch):
     run = dsgd.Run(task=pairs(), model=models.Shifting(penalty=0.1), loss="of_model", **SHORT)
     with monkeypatch.context() as older:
-        older.setattr("dsgd.training.validation.fit.check_shift", lambda *_: None)
+        older.setattr("dsgd.checks.fit.check_shift", lambda *_: None)
         trained = dsgd.train(run, out=tmp_path / "run").model()
     with pytest.raises(ValueError, match="shifted already"):
         dsgd.train(run, steps=4, out=tmp_path / "run", resume=True)

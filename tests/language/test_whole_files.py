@@ -9,12 +9,12 @@ import torch
 from torch.nn.functional import cross_entropy
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.data import HeldOut, Text, sampling
 from dsgd.data.builtin import text_files
 from dsgd.data.builtin.text_files import Windows
 from dsgd.errors import InputError, KnobError
 from dsgd.metrics import Accuracy
-from dsgd.training.validation.fit import check
 from tests.helpers.language_models import LastPosition
 
 pytestmark = pytest.mark.filterwarnings("ignore:loss rose")

@@ -9,16 +9,16 @@ import torch
 import dsgd
 from dsgd.algorithms import Needs
 from dsgd.backends.local import LocalBackend
+from dsgd.checks.fit import check
 from dsgd.ensemble import row_copies
 from dsgd.errors import Diverged, UserError
 from dsgd.gossip import Local, mixing
 from dsgd.gossip.links import Lossy, OnOff, Participation, Table
 from dsgd.gradients import Plain
 from dsgd.models import Mlp
-from dsgd.training.engine.gathering import gather_state
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.fit import check
+from dsgd.training.gathering import gather_state
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers import own_modules
 from tests.helpers.large import as_if_large
 from tests.helpers.own_algorithms import Moving, Summed

@@ -10,7 +10,7 @@ import torch
 from dsgd.gossip import Local
 from dsgd.gossip.links import Lossy, Participation, Table
 from dsgd.gradients import Estimate, Plain
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.quadratics import N, best, end, gradients, path, quadratic
 from tests.helpers.worlds import CPU, world_after
 

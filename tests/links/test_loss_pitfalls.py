@@ -9,8 +9,8 @@ import dsgd
 from dsgd.data import Digits
 from dsgd.errors import ConfigError
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
 from dsgd.training.memory import footprint, footprint_of, layout_of
+from dsgd.training.simulation import Simulation
 
 SMALL = {"task": Digits(200, 20), "model": "linear", "batch_size": 1, "steps": 3}
 ONE_WAY = SMALL | {"algorithm": "push_sum", "links": {"name": "lossy", "one_way": True}}

@@ -5,8 +5,8 @@ import torch
 
 from dsgd.data import from_torch
 from dsgd.gossip import Local
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation
 
 
 @pytest.fixture(scope="session")

@@ -9,9 +9,9 @@ from dsgd.data import Digits, LongTail
 from dsgd.ensemble.objective import network
 from dsgd.ensemble.params import Params, mean
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, ClassAccuracy, Snapshot, Split
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE
-from dsgd.training.task import Task
 
 GROUPS = ("all", "many", "medium", "few")
 TRAIN = (0,) * 6 + (1,) * 4 + (2,) * 2 + (3,)

@@ -8,13 +8,13 @@ import torch
 from dsgd.data import NoData
 from dsgd.ensemble.perturbations import cloud
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Curvature, GradientNoise, Sharpness
 from dsgd.metrics.numerics.hessian import Hessian, Spectrum, top_eigenvalues, trace_samples
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Mlp, Quadratic
+from dsgd.optim.learning_rates import Constant
 from dsgd.statistics import log_slope, mean_interval
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.task import Task
 
 CURVED = tuple(float(h) for h in range(1, 41))  # of a quadratic of 40 parameters
 

@@ -10,13 +10,13 @@ from torch.nn.functional import batch_norm, linear, normalize, relu
 
 import dsgd
 from dsgd.data import Digits, EmergingClasses
-from dsgd.data.examples import Examples
+from dsgd.data_arrays.examples import Examples
 from dsgd.ensemble.kernels import network
 from dsgd.gradients.online_adaptation import calibrated
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Drift
 from dsgd.metrics.metric import Split
 from dsgd.models import Cosine, Mlp
-from dsgd.training.task import Task
 
 FEW = Drift("x", batch_size=16, examples=40)
 

@@ -8,11 +8,11 @@ from torch.func import hessian
 
 from dsgd.data import Digits, NoData, Xor
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Features, GaussNewton
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Linear, Quadratic, SimBn, TwoLayer
 from dsgd.training.run import Run
-from dsgd.training.task import Task
 from topologies import Static, Topology
 
 PAIR = Static(Topology("complete", 2))

@@ -13,9 +13,9 @@ from dsgd.ensemble.objective import Network
 from dsgd.gossip import Distributed, Local
 from dsgd.metrics import Curvature, GaussNewton, Hessian, Preconditioned, StabilityEdge
 from dsgd.metrics.peers import Peers, by_workers
-from dsgd.training.engine.evaluation.measuring import own_snapshot, whole_snapshot
-from dsgd.training.engine.gathering import local_state
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import own_snapshot, whole_snapshot
+from dsgd.training.gathering import local_state
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import everywhere
 
 CPU = torch.device("cpu")

@@ -10,14 +10,14 @@ from dsgd.data import NoData
 from dsgd.ensemble import params as trees
 from dsgd.ensemble.params import Layout, Params
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Curvature, Landscape
 from dsgd.metrics import landscape as landscapes
 from dsgd.metrics.accuracy import evaluate
 from dsgd.metrics.landscape import coordinates, filter_normalised, landscape, principal_axes
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.models import Cnn, Mlp, Quadratic
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.task import Task
+from dsgd.optim.learning_rates import Constant
 
 CURVED = tuple(float(h) for h in range(1, 41))
 

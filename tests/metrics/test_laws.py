@@ -12,7 +12,7 @@ import torch
 import dsgd.metrics
 from dsgd.gradients.plain import Plain
 from dsgd.metrics import METRICS
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
 
 SAMPLED = r"sharpness_xi|_(xi|xi_scaled)$|smoothing"  # draws are keyed by place: another order is another draw
 SAMPLED += r"|explained_(ratio|residual|cubature_error)"  # the error of its cubature is of the order after theirs

@@ -7,11 +7,11 @@ import torch
 
 from dsgd.backends import train
 from dsgd.data import Digits, Dirichlet, NoData, Shards
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Equivalence, Merging
 from dsgd.models import Quadratic
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
 from dsgd.training.run import Run
-from dsgd.training.task import Task
 from topologies import Static, Topology
 
 ON_BOTH = tuple(f"merging_gain_{quantity}_{split}" for quantity in ("accuracy", "loss") for split in ("test", "train"))

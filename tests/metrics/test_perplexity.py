@@ -9,12 +9,12 @@ import torch
 from dsgd.data import Digits, Text, Xor
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Perplexity
 from dsgd.metrics.accuracy import Accuracy, evaluate
 from dsgd.metrics.metric import Split
 from dsgd.models import Linear, NeuralLm
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 
 OTHERS = (Text("names", 5, 60, 30), Text("code", 5, 60, 30))
 

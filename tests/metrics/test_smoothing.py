@@ -10,11 +10,11 @@ import torch
 
 import dsgd
 from dsgd.data import NoData
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Smoothing, equivalence
 from dsgd.metrics.numerics.lipschitz import ALL, measure
 from dsgd.metrics.numerics.lipschitz_lines import Lines
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.task import Task
 from topologies import Static, Topology
 
 D = 7

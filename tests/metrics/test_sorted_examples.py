@@ -7,9 +7,9 @@ import pytest
 import torch
 
 from dsgd.data import Iid, Shards, from_torch
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Equivalence, Sharpness
 from dsgd.metrics.numerics.probe_loss import probe_losses, replica_losses
-from dsgd.training.task import Task
 
 
 def blobs(partition):

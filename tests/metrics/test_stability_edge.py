@@ -10,12 +10,12 @@ from dsgd.gradients.asam import Asam
 from dsgd.gradients.sam import Sam
 from dsgd.gradients.ssam import Ssam
 from dsgd.gradients.usam import Usam
+from dsgd.learning_task.task import Task
 from dsgd.metrics import StabilityEdge
 from dsgd.metrics.numerics.hessian import largest_ritz_value
 from dsgd.metrics.numerics.probe_loss import probe_losses, replica_losses
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.recipe.learning_rates import Constant
-from dsgd.training.task import Task
+from dsgd.optim.learning_rates import Constant
 from topologies import Static, Topology
 
 METRICS = (StabilityEdge(every=0),)

@@ -12,8 +12,8 @@ from dsgd.gradients.sam import Sam
 from dsgd.gradients.ssam import Ssam
 from dsgd.gradients.usam import Usam
 from dsgd.metrics.step_rule import StepRule
-from dsgd.training.engine.evaluation.linear_stability import step_rule
-from dsgd.training.recipe.optimizers import AdamW, Sgd
+from dsgd.optim.optimizers import AdamW, Sgd
+from dsgd.training.evaluation.linear_stability import step_rule
 from topologies import OnePeerExponential, Static, Topology
 
 

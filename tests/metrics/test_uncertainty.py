@@ -17,13 +17,13 @@ from dsgd.ensemble.perturbations import cloud
 from dsgd.ensemble.rng import generator
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Snapshot, Split, Uncertainty, uncertainty
 from dsgd.metrics.numerics import calibration
 from dsgd.models import Mlp, Quadratic
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import whole_snapshot
 from dsgd.training.run import Run
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 DRAWN = ("xi", "isotropic", "leafwise")

@@ -11,8 +11,8 @@ from torch.nn import functional as F
 
 import dsgd
 from dsgd.errors import KnobError
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.own_modules import CPU, around, outputs_of, run_of
 from tests.helpers.post import everywhere
 

@@ -6,9 +6,9 @@ from torch import nn
 from torch.nn.functional import binary_cross_entropy_with_logits, cross_entropy, dropout, mse_loss
 
 import dsgd
+from dsgd.checks.module_check import replaces_loss
 from dsgd.data import from_torch
 from dsgd.errors import InputError, KnobError
-from dsgd.training.validation.module_check import replaces_loss
 from tests.helpers.labelled_modules import IDS, filled
 from tests.helpers.supervised import beside_plain_loop
 

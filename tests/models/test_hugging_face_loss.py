@@ -9,11 +9,11 @@ from torch.nn.functional import pad
 from torch.nn.utils import parameters_to_vector
 
 import dsgd
+from dsgd.checks.module_check import replaces_loss
 from dsgd.data import from_torch
 from dsgd.gossip import Local
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.module_check import replaces_loss
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation
 from tests.helpers.supervised import beside_plain_loop
 
 transformers = pytest.importorskip("transformers")

@@ -13,7 +13,7 @@ from dsgd.data import Digits, Resized
 from dsgd.errors import InputError, KnobError
 from dsgd.models import ImagenetResNet, ResNet18
 from dsgd.models.hub import is_hub_name
-from dsgd.training.provenance.fingerprint import key
+from dsgd.provenance.fingerprint import key
 from tests.helpers.torch_resnet import logits, narrow_weights
 
 IMAGES = (3, 20, 20)

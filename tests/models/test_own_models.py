@@ -7,10 +7,10 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.config import read
+from dsgd.checks.fit import check_fit
+from dsgd.config_parsing import read
 from dsgd.models import from_torch
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.validation.fit import check_fit
+from dsgd.provenance.fingerprint import key
 
 
 @from_torch

@@ -11,16 +11,16 @@ from torch import nn
 from torch.nn import functional as F
 
 import dsgd
+from dsgd.checks.module_check import check_of
 from dsgd.ensemble.modules.state import ModuleState
 from dsgd.errors import KnobError
 from dsgd.gossip import Local
 from dsgd.metrics import METRICS
 from dsgd.metrics.equivalence import gradients_on
 from dsgd.metrics.numerics.probe_loss import probe_losses
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.module_check import check_of
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers import own_modules
 from tests.helpers.matrices import in_turn
 from tests.helpers.own_modules import CPU, HEALTHY, ODD, TEST, built, by_hand, outputs_of, run_of

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 import dsgd
-from dsgd.training.validation.repeated_builds import build_and_compare
+from dsgd.checks.repeated_builds import build_and_compare
 
 pytestmark = pytest.mark.filterwarnings("error:model")
 
@@ -18,7 +18,7 @@ LARGE = 100
 
 @pytest.fixture(autouse=True)
 def low_limit(monkeypatch):
-    monkeypatch.setattr("dsgd.training.validation.repeated_builds.SMALL", 64 * LARGE)
+    monkeypatch.setattr("dsgd.checks.repeated_builds.SMALL", 64 * LARGE)
 
 
 def net(width=4):

@@ -5,8 +5,8 @@ from safetensors.torch import save_file
 from torch import nn
 
 from dsgd.data import Digits
+from dsgd.learning_task.pretraining import Saved
 from dsgd.models.own import from_torch
-from dsgd.training.recipe.pretraining import Saved
 
 
 @from_torch

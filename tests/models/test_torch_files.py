@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch import nn
 
-from dsgd.config import load
+from dsgd.config_parsing import load
 from dsgd.ensemble.torch_files import torch_file_problem
 from dsgd.models.weights import load_weights
 from dsgd.storage.snapshots import read_leaves

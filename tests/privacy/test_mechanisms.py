@@ -7,12 +7,12 @@ import torch
 from torch.utils.data import DataLoader, default_collate
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.data import Dirichlet, IndexLists, Shards, from_torch
 from dsgd.ensemble.per_example import clipped_sum
 from dsgd.gossip import Local
 from dsgd.gradients import Decor, DpSgd
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.validation.fit import check
+from dsgd.training.simulation import Simulation
 from tests.helpers.privacy import examples, gradients, private_run, task_of, trajectory
 from tests.training.test_token_weights import Language, texts
 

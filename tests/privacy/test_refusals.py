@@ -14,7 +14,7 @@ from dsgd.data.derived.input_noise import InputNoise
 from dsgd.data.derived.validation import Validated
 from dsgd.errors import KnobError
 from dsgd.gradients import Decor, DpSgd
-from dsgd.training.recipe.pretraining import Pretrained
+from dsgd.learning_task.pretraining import Pretrained
 from tests.helpers.privacy import examples, private_run, task_of, trajectory
 
 pytestmark = pytest.mark.filterwarnings("ignore")

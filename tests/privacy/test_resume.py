@@ -4,8 +4,8 @@ import pytest
 
 import dsgd
 from dsgd.gossip import Local
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.fleets import Keeping
 from tests.helpers.interrupted import assert_same_run
 from tests.helpers.privacy import private_run

@@ -12,15 +12,15 @@ import torch
 import dsgd
 from dsgd.errors import ConfigError
 from dsgd.gradients import Sam
+from dsgd.provenance.stored_configs import changed_defaults, completed
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.recording.stored.opening import rebuild_run
+from dsgd.settings.registry import KINDS
+from dsgd.settings.spec import RunSpec
 from dsgd.storage.files import rows_of
 from dsgd.storage.run_folder import read_config, read_history
 from dsgd.storage.run_record import read_record
-from dsgd.study.run_store import read_store, settings_text
-from dsgd.training.provenance.stored_configs import changed_defaults, completed
-from dsgd.training.settings.registry import KINDS
-from dsgd.training.spec import RunSpec
+from dsgd.sweeps.results.run_store import read_store, settings_text
 from tests.helpers.rows import near
 from topologies import GRAPHS
 

@@ -13,9 +13,9 @@ from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset
 
 import dsgd
 from dsgd.errors import ConfigError, InputError
+from dsgd.provenance.own_parts import described
+from dsgd.provenance.stored_configs import completed
 from dsgd.storage.safe_yaml import read_file, to_text
-from dsgd.training.provenance.own_parts import described
-from dsgd.training.provenance.stored_configs import completed
 from tests.helpers.worlds import fault_warning
 
 RELEASED = Path(__file__).parents[1] / "released" / "0.2.0" / "folders"

@@ -8,8 +8,8 @@ from types import ModuleType
 import pytest
 
 import dsgd
-from dsgd.training.provenance import plugins
-from dsgd.training.settings.registry import KINDS
+from dsgd.provenance import plugins
+from dsgd.settings.registry import KINDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("own_parts", "dsgd_command")]
 
@@ -41,7 +41,7 @@ CASES = {  # the built-in component that "mine" wraps, and the settings that use
 HEAD = """
 from dataclasses import dataclass, replace
 import dsgd
-from dsgd.training.settings.registry import KINDS
+from dsgd.settings.registry import KINDS
 base = KINDS[{kind!r}].table[{base!r}]
 
 @dsgd.register({kind!r}, "mine")"""

@@ -148,7 +148,7 @@ def test_a_configuration_may_spell_out_legacy_only_as_false(dsgd_command, settin
 def test_a_sweep_with_unfair_twins_is_reused_only_if_it_has_no_twin(twins, folders):
     run = dsgd.Run(**SMALL, twins=twins, optimizer="adamw")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dsgd.study.sweeps.placement.SCHEME", 0)
+        patch.setattr("dsgd.sweeps.placement.SCHEME", 0)
         dsgd.sweep(replace(run, fair_twins=False), seed=[0], out="sweep")
     forget_corrections("sweep", release="0.7.0")
     dsgd.sweep(run, seed=[0], out="sweep")

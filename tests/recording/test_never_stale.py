@@ -15,7 +15,7 @@ from dsgd.gradients import Sam
 from dsgd.introspection.digests import read
 from dsgd.recording.recorded import Recorder
 from dsgd.recording.stored import migrations
-from dsgd.training.settings.registry import KINDS
+from dsgd.settings.registry import KINDS
 from tests.helpers.worlds import fault_warning
 from tests.recording.test_edited_components import CASES, SMALL
 from tests.recording.test_same_run import interrupt
@@ -28,7 +28,7 @@ PROJECT = '''
 from dataclasses import dataclass, replace
 import torch
 import dsgd
-from dsgd.training.settings.registry import KINDS
+from dsgd.settings.registry import KINDS
 import helper
 
 GLOBAL = 1
@@ -230,7 +230,7 @@ def test_dsgd_counts_by_name_alone(monkeypatch, capsys):
     code = rng.generator.__code__
     monkeypatch.setattr(rng.generator, "__code__", code.replace(co_consts=(reworded.__doc__, *code.co_consts[1:])))
     monkeypatch.setattr(rng.generator, "__doc__", reworded.__doc__)
-    monkeypatch.setattr("dsgd.training.provenance.fingerprint.source_digest", lambda: "edited")
+    monkeypatch.setattr("dsgd.provenance.fingerprint.source_digest", lambda: "edited")
     dsgd.train(project.run(steps=12), out="run", resume=True)
     assert "warning" not in capsys.readouterr().err
     assert [*read([Sam, rng.generator, rng]).parts.values()][1:] == ["dsgd.Sam", "dsgd.generator", "the module dsgd"]
@@ -526,7 +526,7 @@ def test_a_lazy_run_of_an_earlier_scheme_is_never_reused(monkeypatch):
 
     with monkeypatch.context() as earlier:
         earlier.setattr("dsgd.data.lazy.digest.DataReading._add_items", lambda *_: None)  # it left out dicts
-        for module in ("dsgd.recording.identity", "dsgd.study.sweeps.placement"):
+        for module in ("dsgd.recording.identity", "dsgd.sweeps.placement"):
             earlier.setattr(f"{module}.SCHEME", 0)
         shared = folders()
     assert (len(shared), len(folders() - shared)) == (1, 2)

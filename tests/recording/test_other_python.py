@@ -8,7 +8,7 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.training.provenance.fingerprint import own_modules
+from dsgd.provenance.fingerprint import own_modules
 from tests.recording.test_edited_components import SMALL
 from tests.recording.test_same_run import interrupt
 

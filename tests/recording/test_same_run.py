@@ -17,10 +17,10 @@ import dsgd
 from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
 from dsgd.models import own
+from dsgd.provenance import plugins
+from dsgd.provenance.fingerprint import key
 from dsgd.recording.identity import agree
-from dsgd.training.provenance import plugins
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.settings import run_fields
+from dsgd.settings import run_fields
 from tests.helpers.matrices import in_turn
 
 X = np.linspace(-1, 1, 32, dtype=np.float32).reshape(16, 2)

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import numpy as np
 
+from dsgd.checks.fit import check
 from dsgd.data import ByLabel, from_torch
 from dsgd.errors import UserError
 from dsgd.metrics import Consensus
 from dsgd.models import Mlp
 from dsgd.training import Run, Task
-from dsgd.training.validation.fit import check
 from tests.reference.rows import ROWS, N
 
 SEED = 0

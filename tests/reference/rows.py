@@ -6,7 +6,7 @@ Parameters are not the defaults, and are large enough to matter in a few steps.
 from dataclasses import MISSING, dataclass, fields
 from functools import partial
 
-from dsgd.training.settings.registry import KINDS
+from dsgd.settings.registry import KINDS
 from tests.reference import equations as eq
 from tests.reference import failures
 

@@ -10,7 +10,7 @@ from torch.nn.utils import parameters_to_vector
 
 from dsgd.algorithms import ALGORITHMS, DSgd, Sparta
 from dsgd.algorithms.traits import is_built_in
-from dsgd.training.validation.fit import sampler_of
+from dsgd.checks.fit import sampler_of
 from tests.reference import equations as eq
 from tests.reference import pseudocode, ways
 from tests.reference.cases import FIRST, run_of

@@ -13,11 +13,11 @@ from torch import nn
 
 import dsgd
 from dsgd.backends.local import LocalBackend
+from dsgd.checks.fit import sampler_of
 from dsgd.ensemble import Noise
 from dsgd.gossip import mixing
 from dsgd.gossip.aggregation import quick
-from dsgd.training.engine.fast.shortcuts import Shortcuts
-from dsgd.training.validation.fit import sampler_of
+from dsgd.training.fast.shortcuts import Shortcuts
 from tests.helpers.large import as_if_large
 from tests.reference.simulator import Simulator
 from topologies.events import Events, equal_speeds

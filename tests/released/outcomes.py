@@ -22,8 +22,8 @@ from safetensors.torch import load_file
 import dsgd
 from dsgd.recording.stored.policy import holds_run
 from dsgd.storage import read_ensemble, read_history
-from dsgd.training.engine.results.nodes import node_data_of
-from dsgd.training.settings.old_order import with_old_clients
+from dsgd.training.results.nodes import node_data_of
+from dsgd.settings.old_order import with_old_clients
 from tests.helpers.rows import near
 
 PROGRAMS = ("own_runs", "calls", "paper", "runs", "rates")  # the names of the user's module beside the folders

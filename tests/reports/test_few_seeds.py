@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dsgd.analysis.panels import Look, panels
 from dsgd.reports import plots
 from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.measurements import mean_curve
@@ -14,7 +15,6 @@ from dsgd.reports.seconds import cost_figures
 from dsgd.statistics import far_from_others, t_interval
 from dsgd.storage.run_index import Entry, Request
 from dsgd.study import Key, Results
-from dsgd.study.analysis.panels import Look, panels
 from tests.cli.test_report import Reader
 
 ACCURACY = "test_accuracy_mean_model"

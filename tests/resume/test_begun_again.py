@@ -14,14 +14,14 @@ from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.metrics import Accuracy, Consensus, Gauges
 from dsgd.models import Mlp
+from dsgd.optim.learning_rates import Cosine, Multistep
+from dsgd.optim.optimizers import AdamW, Lamb, Sgd
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording.checkpointing import FolderKeeper, Keeping
 from dsgd.recording.checkpoints import generations, latest, step_of
 from dsgd.storage.run_folder import RunFolder, read_history
-from dsgd.training.engine.loop import Stopped, simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import origin
-from dsgd.training.recipe.learning_rates import Cosine, Multistep
-from dsgd.training.recipe.optimizers import AdamW, Lamb, Sgd
+from dsgd.training.loop import Stopped, simulate
+from dsgd.training.simulation import Simulation
 from tests.gossip.test_strategies import EXAMPLES
 from tests.helpers.algorithms import ANYWHERE, PER_REPLICA
 from tests.helpers.matrices import in_turn

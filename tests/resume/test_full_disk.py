@@ -129,7 +129,7 @@ def test_a_lost_preprocessing_is_named_and_restored(dsgd_command, monkeypatch):
     Path("rows.csv").write_text("x,y\n" + "".join(f"{row},{'ab'[row % 2]}\n" for row in range(20)))
     words = ["run", "task=table", "task.file=rows.csv", "task.y=y", "model=linear", "n=2", "batch_size=2", "steps=2"]
     with monkeypatch.context() as patched:
-        patched.setattr("dsgd.training.engine.results.preprocessing_file.write_atomically", full)
+        patched.setattr("dsgd.training.results.preprocessing_file.write_atomically", full)
         assert "lacks nodes.npz and preprocessing.json" in dsgd_command(*words, "--out", "here")[2]
     assert dsgd_command("resume", "here")[0] == 0
     Path("rows.csv").unlink()

@@ -17,10 +17,10 @@ from dsgd import cli
 from dsgd.backends import LocalBackend
 from dsgd.recording.recorded import Recorder
 from dsgd.storage.run_folder import read_events
-from dsgd.study.job_kinds import KINDS, Kind
-from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.sweep import train_runs
-from dsgd.study.sweeps.trainer import Execution
+from dsgd.sweeps.jobs import execute
+from dsgd.sweeps.results.job_kinds import KINDS, Kind
+from dsgd.sweeps.sweep import train_runs
+from dsgd.sweeps.trainer import Execution
 from tests.helpers.disks import files_up_to
 from tests.helpers.forks import FORKS
 from tests.helpers.jobs import CALLS, COMMANDS, STUDY, begin_and_die

@@ -82,7 +82,7 @@ def test_two_processes_in_one_folder(tmp_path, dsgd_command):
 @pytest.mark.usefixtures("undrawn")
 def test_a_terminated_study_continues_by_the_command_that_it_says(tmp_path, dsgd_command):
     words = ["study", "momentum_and_adam", "--preset", "smoke", "--out", str(tmp_path / "out")]
-    with Command(*words, hold=("dsgd.study.sweeps.trainer:Remaining.took", None)) as first:
+    with Command(*words, hold=("dsgd.sweeps.trainer:Remaining.took", None)) as first:
         first.held()
         status, _, err = dsgd_command(*words)
         assert (status, f"in use by process {first.pid}:" in err) == (2, True)

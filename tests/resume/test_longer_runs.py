@@ -14,10 +14,10 @@ from torch.optim.lr_scheduler import StepLR
 
 import dsgd
 from dsgd.errors import ConfigError
+from dsgd.optim.learning_rates import LEARNING_RATES
 from dsgd.recording import extension
 from dsgd.recording.checkpoints import generations
 from dsgd.storage.run_folder import LONGER, RunFolder, read_events, read_summary
-from dsgd.training.recipe.learning_rates import LEARNING_RATES
 
 SMALL = {"model": "linear", "n": 2, "lr": 0.1, "measure_every": 2, "metrics": ["consensus"]}
 UNSTABLE = SMALL | {"lr": 4.0, "optimizer": {"name": "sgd", "weight_decay": 1.0}}

@@ -12,11 +12,11 @@ import pytest
 
 import dsgd
 from dsgd.introspection.own_code import code_digest
+from dsgd.provenance import own_modules, plugins
 from dsgd.recording.recorded import Recorder
 from dsgd.recording.stored.migrations import FITTING_LOSS
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_folder import read_history
-from dsgd.training.provenance import own_modules, plugins
 from tests.helpers.fixtures import forget_files
 from tests.helpers.worlds import forget_corrections
 
@@ -371,7 +371,7 @@ def begin_softmax_as_0_4_did(begin):
     model = "nn.Sequential(logits(), nn.Softmax(1))"
     Path("net.py").write_text(f"{FILES['net.py']}logits = net\ndef net():\n    return {model}\n")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dsgd.training.validation.loss_choice.inspect_outputs", lambda *_, **__: None)
+        patch.setattr("dsgd.checks.loss_choice.inspect_outputs", lambda *_, **__: None)
         begin()
     forget_corrections("out", FITTING_LOSS, release="0.4.0")
 
@@ -398,7 +398,7 @@ def test_no_reader_averages_the_two_losses_that_0_5_has_mixed(command, monkeypat
 
     begin_softmax_as_0_4_did(lambda: command("run", "c.yaml", "seed=0,1", *CODE, "--out", "out"))
     with monkeypatch.context() as patch:
-        patch.setattr("dsgd.study.sweeps.placement._refuse_mixture", lambda *_: None)
+        patch.setattr("dsgd.sweeps.placement._refuse_mixture", lambda *_: None)
         patch.setattr("dsgd.recording.identity.undone_activation", lambda run: None)
         command("run", "c.yaml", "seed=2", "--sweep", *CODE, "--out", "out")
     assert counts() == [1, 2]

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import dsgd
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.stored import comparison, migrations
 from dsgd.storage.locks import LOCK, locked
 from dsgd.storage.run_folder import read_events, read_summary
-from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import Run
 from tests.helpers.interrupted import SMALL, assert_same_run, events_of
 from topologies import Static, Topology

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from dsgd.config import ConfigError, load_config
+from dsgd.config_parsing import ConfigError, load_config
 from dsgd.storage.safe_yaml import MAX_BYTES, MAX_DEPTH, read_text, to_text
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from dsgd.provenance import fingerprint
 from dsgd.study.runner import conduct
-from dsgd.study.sweeps import placement
-from dsgd.training.provenance import fingerprint
+from dsgd.sweeps import placement
 from tests.helpers.fake_study import Trainer, a_study, key
 
 

@@ -17,7 +17,7 @@ from dsgd.metrics import Curvature
 from dsgd.storage import files
 from dsgd.storage.added_metrics import ADDED_METRICS
 from dsgd.study import Key, Results
-from dsgd.training.engine.results.result import Result
+from dsgd.training.results.result import Result
 from tests.helpers.commands import SMALL
 from tests.helpers.own_modules import X, Y, around
 

@@ -5,8 +5,8 @@ import sys
 import pytest
 
 import dsgd
+from dsgd.analysis.data_frames import _settings
 from dsgd.study import Key, Results
-from dsgd.study.analysis.data_frames import _settings
 
 ROWS = [{"step": step, "lr": 0.1 / (1 + step), "loss": 2.0 - step, "each": [1, 2], "never": None} for step in (0, 1)]
 

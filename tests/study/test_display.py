@@ -14,8 +14,8 @@ from matplotlib.figure import Figure
 import dsgd
 from dsgd.errors import InputError, KnobError
 from dsgd.reports import figures
+from dsgd.sam_equivalence import found as found_module
 from dsgd.study import Key, Results
-from dsgd.study.equivalence import found as found_module
 
 pytestmark = pytest.mark.filterwarnings("error")
 
@@ -242,7 +242,7 @@ def test_a_notebook_shows_each_figure_once():
 def test_the_report_of_a_sweep_has_the_scores_of_its_tuning():
     from dsgd.cli.results.sweep_page import overview
     from dsgd.reports.comparison import render_sweep
-    from dsgd.study.analysis.loading import Reading
+    from dsgd.sweeps.results.loading import Reading
 
     def make(lr, topology):
         return dsgd.Run(n=4, steps=20, lr=lr, topology=topology)

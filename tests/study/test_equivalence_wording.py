@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
+from dsgd.sam_equivalence.tables import _verdicts, hundredths
 from dsgd.statistics import Interval
-from dsgd.study.equivalence.tables import _verdicts, hundredths
 from tests.helpers.planted_arms import arm, history
 
 

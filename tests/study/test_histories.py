@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from dsgd.analysis import histories
 from dsgd.statistics import Claim
-from dsgd.study.analysis import histories
 
 CLAIMED = {"better": (1.0, 1.1, 1.2), "worse": (-1.0, -1.1, -1.2), "unknown": ()}
 VERDICTS = ("supported", "refuted", "inconclusive")

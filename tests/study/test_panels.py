@@ -5,13 +5,13 @@ import re
 import numpy as np
 import pytest
 
+from dsgd.analysis import outcomes
+from dsgd.analysis.panels import Look, panel, panels
 from dsgd.errors import InputError, cut
 from dsgd.quantities import Quantity
 from dsgd.reports.paper_table import escaped
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
-from dsgd.study.analysis import outcomes
-from dsgd.study.analysis.panels import Look, panel, panels
 
 
 def history(graph, n, seed):

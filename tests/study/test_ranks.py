@@ -4,7 +4,7 @@ from statistics import fmean, stdev
 
 import pytest
 
-from dsgd.study.analysis.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
+from dsgd.analysis.ranks import linear_correlation, pseudo_values, rank_correlation, ranks
 
 
 def test_the_largest_is_first_and_equal_values_share_their_ranks():

@@ -8,7 +8,7 @@ import dsgd
 from dsgd.errors import InputError
 from dsgd.statistics import mean_interval
 from dsgd.study import Key, Measured, Results, grid, parts
-from dsgd.study.sweeps.trainer import StudyError
+from dsgd.sweeps.trainer import StudyError
 
 
 def rows(method, seed):

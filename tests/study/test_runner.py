@@ -129,7 +129,7 @@ def test_progress_tells_what_is_done_what_comes_and_how_long_it_takes(run_study)
 
 @pytest.mark.events
 def test_runs_that_are_trained_together_share_their_time(run_study, monkeypatch):
-    monkeypatch.setattr("dsgd.study.sweeps.time_left.time", clock := Clock())
+    monkeypatch.setattr("dsgd.sweeps.time_left.time", clock := Clock())
 
     class Together(Trainer):
         def packs(self, runs):
@@ -173,7 +173,7 @@ def test_nothing_is_made_when_the_data_is_missing(run_study, tmp_path, monkeypat
     def missing(run):
         raise FileNotFoundError("Fashion-MNIST is not there: make data")
 
-    monkeypatch.setattr("dsgd.training.provenance.fingerprint.key", missing)
+    monkeypatch.setattr("dsgd.provenance.fingerprint.key", missing)
     with pytest.raises(FileNotFoundError, match="make data"):
         run_study()
     assert not (tmp_path / "out").exists()

@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import pytest
 
 import dsgd
+from dsgd.analysis.panels import Look, panel, panels
 from dsgd.errors import InputError
 from dsgd.reports.part_names import part_name
 from dsgd.reports.seconds import at_common_seconds, over_seconds
 from dsgd.storage.run_record import Record
 from dsgd.study import Key, Report, Results, conduct, grid
-from dsgd.study.analysis.loading import results_of
-from dsgd.study.analysis.panels import Look, panel, panels
+from dsgd.sweeps.results.loading import results_of
 
 ACCURACY, SECONDS = "test_accuracy_mean_model", "simulated_seconds"
 QUICK, SLOW = {"step_time": "1 s"}, {"step_time": "100 s"}
@@ -122,7 +122,7 @@ def test_results_are_put_on_networks_afterwards(swept):
 
 @pytest.mark.slow
 def test_runs_that_differ_in_the_network_alone_are_trained_once(tmp_path, monkeypatch):
-    from dsgd.study.sweeps import trainer as runs
+    from dsgd.sweeps import trainer as runs
 
     trained, train = [], runs.train_group
     monkeypatch.setattr(runs, "train_group", lambda where, some: trained.extend(some.runs) or train(where, some))

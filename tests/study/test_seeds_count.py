@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 from scipy import stats
 
+from dsgd.analysis.panels import Look, panel
 from dsgd.errors import InputError
 from dsgd.study import Key, Results
-from dsgd.study.analysis.panels import Look, panel
 
 ACCURACY = "test_accuracy_mean_model"
 GRAPHS = ("ring", "star", "path", "torus")

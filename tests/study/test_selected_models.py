@@ -14,11 +14,11 @@ from safetensors.torch import load_file
 from torch import nn
 
 import dsgd
+from dsgd.analysis.selections import selection_of
 from dsgd.data import from_torch, with_validation
 from dsgd.reports.selection import Selection, reported_columns
 from dsgd.study import Key, Results
-from dsgd.study.analysis.selections import selection_of
-from dsgd.study.sweeps.criteria import criterion_of
+from dsgd.sweeps.criteria import criterion_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 BY = "validation_loss_mean_model"

@@ -9,7 +9,7 @@ import torch
 from dsgd import Run
 from dsgd.data import Digits, Dirichlet, LabelNoise, NoData, Table, from_torch, per_replica
 from dsgd.models import Mlp, Quadratic
-from dsgd.study.setting import setting_line
+from dsgd.sweeps.results.setting import setting_line
 from dsgd.training import Task
 from topologies import OnePeerExponential, Periodic, PostLocal, RandomMatching, Static, Topology
 

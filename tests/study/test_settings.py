@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from dsgd.config import ConfigError, changes
+from dsgd.config_parsing import ConfigError, changes
 from dsgd.data import Cifar10, DataSource, Digits, LabelNoise
+from dsgd.optim.learning_rates import Constant, Multistep
 from dsgd.study.runner import StudyJob, find_study
-from dsgd.training.recipe.learning_rates import Constant, Multistep
 
 NOT_IN_WORDS = (
     "expected numbers, strings, components, and lists of one kind of these: change this setting in the study's file"
@@ -86,7 +86,7 @@ def test_a_name_keeps_the_parameters_of_the_preset_unless_an_old_job_has_replace
     assert StudyJob.of(study, None, None, words).settings.data == Digits(200, 9)
     assert StudyJob.of(study, None, None, ["data=cifar10"]).settings.data == Cifar10()
 
-    monkeypatch.setattr("dsgd.training.provenance.plugins.carried", tuple)  # those of other tests
+    monkeypatch.setattr("dsgd.provenance.plugins.carried", tuple)  # those of other tests
     monkeypatch.setattr("dsgd.study.runner.find_study", lambda name: study)
     stored = {"study": "global_merging", "preset": "paper", "seed": 0, "words": words, "keeps_components": True}
     assert StudyJob.restore(stored).settings.data == Digits(test_size=9)
@@ -94,7 +94,7 @@ def test_a_name_keeps_the_parameters_of_the_preset_unless_an_old_job_has_replace
 
 @pytest.mark.parametrize("word", ["data.train_size=500", "data={train_size: 500}"])
 def test_a_study_resumes_with_the_data_that_it_began_with(word, monkeypatch):
-    monkeypatch.setattr("dsgd.training.provenance.plugins.carried", tuple)  # those of other tests
+    monkeypatch.setattr("dsgd.provenance.plugins.carried", tuple)  # those of other tests
     job = StudyJob.of(find_study("global_merging"), "paper", None, [word])
     assert StudyJob.restore(job.describe()).settings.data == Cifar10(500)
     old_job = StudyJob.restore({"study": "global_merging", "preset": "paper", "seed": 0, "words": [word]})  # of 0.6.0

@@ -9,7 +9,7 @@ import pytest
 from dsgd.errors import InputError
 from dsgd.storage.run_record import Record
 from dsgd.study import Key, Results, grid
-from dsgd.study.analysis.loading import results_of
+from dsgd.sweeps.results.loading import results_of
 
 ACCURACY = "test_accuracy_mean_model"
 SPELLINGS = {

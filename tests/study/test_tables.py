@@ -11,11 +11,11 @@ from scipy import stats
 
 import dsgd
 from dsgd.algorithms import QgDsgdm
+from dsgd.analysis.panels import panel
 from dsgd.errors import InputError
 from dsgd.quantities import quantity_of
 from dsgd.reports.digits import printed
 from dsgd.study import Key, Results
-from dsgd.study.analysis.panels import panel
 
 ACCURACY = "test_accuracy_mean_model"
 ENDS = {

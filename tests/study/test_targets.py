@@ -10,7 +10,7 @@ from scipy import stats
 import dsgd
 from dsgd.errors import InputError, KnobError
 from dsgd.study import Results, grid
-from dsgd.study.sweeps.criteria import criterion_of
+from dsgd.sweeps.criteria import criterion_of
 from dsgd.targets import Cost, Target, median_of, target_of
 
 ACCURACY = "test_accuracy_mean_model"

@@ -14,10 +14,10 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.data import Digits, HeldOut, IndexLists, Regression, from_torch
 from dsgd.errors import InputError, KnobError
+from dsgd.learning_task.task import mini_batches
 from dsgd.models import Linear
 from dsgd.study import Key
-from dsgd.study.sweeps.tuning import choose_rate
-from dsgd.training.task import mini_batches
+from dsgd.sweeps.tuning import choose_rate
 
 X = None  # a run that diverged
 RULE = {  # scores by rate; the best rate, the failed ones, and the next to train
@@ -103,9 +103,7 @@ def test_each_arm_gets_the_rate_that_its_own_edge_allows(tmp_path, monkeypatch):
     assert f"consensus & {ring:g} & 2" in found.latex()
     assert len(dsgd.load_runs(tmp_path)) == 4
 
-    monkeypatch.setattr(
-        "dsgd.study.sweeps.trainer.train_group", lambda *_: pytest.fail("a finished run was trained again")
-    )
+    monkeypatch.setattr("dsgd.sweeps.trainer.train_group", lambda *_: pytest.fail("a finished run was trained again"))
     assert dict(dsgd.tune(least_squares, **asked, out=tmp_path, **arms)) == dict(tuned)
 
 
@@ -153,9 +151,9 @@ def test_index_lists_keep_their_examples_except_those_held_out(tmp_path, monkeyp
     lists = [[*range(first, first + 16)] for first in (0, 16, 32)]
     (file := tmp_path / "lists.json").write_text(json.dumps(lists), "utf-8")
     task = dsgd.Task(from_torch(*[TensorDataset(x / 64, torch.arange(48) % 2)] * 2), IndexLists(str(file)))
-    tried, train = [], dsgd.study.sweeps.sweep.train_runs
+    tried, train = [], dsgd.sweeps.sweep.train_runs
     monkeypatch.setattr(
-        "dsgd.study.sweeps.tuning_job.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
+        "dsgd.sweeps.tuning_job.train_runs", lambda runs, **how: tried.extend(runs.values()) or train(runs, **how)
     )
     dsgd.tune(lambda lr: replace(on_digits(lr), task=task), lr=[0.1, 0.2], validation=16, widen=0)
 

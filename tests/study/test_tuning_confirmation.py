@@ -39,7 +39,7 @@ def test_a_skipped_rate_is_named_and_taken_only_if_confirmed(
         return [{"step": 0, ACCURACY: 0.1}, {"step": 40} | ({ACCURACY: score} if score else {"diverged": 1.0})]
 
     monkeypatch.setattr(
-        "dsgd.study.sweeps.tuning_job.train_runs",
+        "dsgd.sweeps.tuning_job.train_runs",
         lambda named, **_: Results({key: history(run) for key, run in named.items()}),
     )
     tuned = dsgd.tune(make, lr=[*SCORES], validation=300, seed=[0], confirm_on={"seed": [10, 11]} if confirm else None)

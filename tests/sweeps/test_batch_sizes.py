@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.study.analysis.loading import Reading
-from dsgd.study.run_store import read_store
+from dsgd.sweeps.results.loading import Reading
+from dsgd.sweeps.results.run_store import read_store
 
 SMALL = ["task=digits", "model=linear", "n=4"]
 SCALED = [*SMALL, "lr=0.05", "lr_scaling=linear", "lr_scaling.base_batch_size=8", "learning_rate.warmup=2"]

@@ -13,7 +13,7 @@ from dsgd.algorithms import QgDsgdm
 from dsgd.ensemble.rng import normal_rows
 from dsgd.errors import UserError
 from dsgd.study import Benchmark, Choice, Key, Results, Tuned
-from dsgd.study.benchmark.methods import BASELINES, methods_of
+from dsgd.sweeps.benchmark.methods import BASELINES, methods_of
 
 ACCURACY, DISTANCE = "test_accuracy_mean_model", "distance_to_optimum_replicas_mean"
 CONVEX = dsgd.Run(task={"name": "least_squares", "zeta": 1}, n=4, steps=10, lr=0.2)

@@ -18,8 +18,8 @@ import dsgd
 from dsgd.ensemble.state import State, World
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.signals import Terminated
-from dsgd.study.sweeps.trainer import Execution
-from dsgd.training.engine import checkpoint_schedule
+from dsgd.sweeps.trainer import Execution
+from dsgd.training import checkpoint_schedule
 from tests.helpers.sweeps import TINY, Signals, Steps, assert_same_bits, current, resumed_at, seeded, states
 
 KINDS = {
@@ -184,7 +184,7 @@ def test_a_checkpoint_that_cannot_be_taken_warns_and_ends_no_run(monkeypatch, ca
     "how", [{"workers": 2}, {"backend": {"name": "processes", "actors": 2}}], ids=["pool", "actors"]
 )
 def test_workers_save_by_time_and_at_a_signal_and_obey_callbacks(how, monkeypatch):
-    monkeypatch.setattr("dsgd.study.sweeps.sweep.Execution", partial(Execution, runs_a_worker=1))
+    monkeypatch.setattr("dsgd.sweeps.sweep.Execution", partial(Execution, runs_a_worker=1))
     runs, signals = seeded(steps=40, twins=["centralized"]), Signals(12)
     # Workers wait for this hook, so they cannot finish before the signal.
     callback = SimpleNamespace(stop_training=lambda row: signals.stepped(row["step"]) or row["step"] == 32)

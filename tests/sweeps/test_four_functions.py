@@ -10,7 +10,7 @@ import torch
 import dsgd
 from dsgd.gradients import Sam
 from dsgd.study import Key, Results
-from dsgd.study.sweeps.sweep import SweepJob
+from dsgd.sweeps.sweep import SweepJob
 from tests.helpers.sweeps import TINY, WORDS, states
 
 pytestmark = pytest.mark.filterwarnings("ignore:lr. the")
@@ -52,7 +52,7 @@ def scored(monkeypatch):
     def train(runs, trainer):
         return Results({key: history(run) for key, run in runs.items()})
 
-    monkeypatch.setattr("dsgd.study.sweeps.tuning_job.train_runs", train)
+    monkeypatch.setattr("dsgd.sweeps.tuning_job.train_runs", train)
 
 
 @pytest.mark.parametrize("form", ["a run and changes", "keywords", "a dict"])
@@ -100,7 +100,7 @@ def test_each_compared_setting_is_tuned_separately_as_by_the_command(dsgd_comman
 
 @pytest.mark.usefixtures("scored")
 def test_a_tuning_has_a_data_frame(monkeypatch):
-    monkeypatch.setattr("dsgd.study.sweeps.tuned.import_pandas", lambda: type("pandas", (), {"DataFrame": list}))
+    monkeypatch.setattr("dsgd.sweeps.tuned.import_pandas", lambda: type("pandas", (), {"DataFrame": list}))
     rows = dsgd.tune(**TINY | {"n": [4]}, lr=[0.2, 0.4, 1.6, 3.2]).to_dataframe()
     assert rows[1] == {"n": 4, "lr": 0.4, "score": 0.9, "failed": False, "chosen": True}
     assert [(row["failed"], row["chosen"]) for row in rows[2:]] == [(False, False), (True, False)]

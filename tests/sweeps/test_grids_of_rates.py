@@ -19,9 +19,9 @@ from dsgd.backends.tracing import Tracer
 from dsgd.errors import Diverged, diverged
 from dsgd.recording.signals import Terminated
 from dsgd.storage.run_folder import read_events, read_summary
-from dsgd.study.sweeps import StudyError
-from dsgd.training.engine import stacking
-from dsgd.training.engine.divergence.repetition import Repetition
+from dsgd.sweeps import StudyError
+from dsgd.training import stacking
+from dsgd.training.divergence.repetition import Repetition
 from tests.helpers.rows import near
 from tests.helpers.sweeps import WORDS, Signals, assert_same_bits, current, states
 
@@ -163,10 +163,10 @@ def test_an_error_at_one_rate_fails_only_its_runs(checkpoint_every):
 
 def test_tracked_stacks_form_again_after_an_interruption(small_stacks, monkeypatch):
     small_stacks(5)
-    monkeypatch.setattr("dsgd.study.sweeps.trainer.MOST_TRACKED", 3)
+    monkeypatch.setattr("dsgd.sweeps.trainer.MOST_TRACKED", 3)
     monkeypatch.setattr("dsgd.recording.recorded.start_trackers", lambda *_: [])
-    monkeypatch.setattr("dsgd.study.sweeps.trainer.track_afterwards", lambda *_: None)
-    monkeypatch.setattr("dsgd.study.sweeps.jobs.check_trackers", lambda *_: None)
+    monkeypatch.setattr("dsgd.sweeps.trainer.track_afterwards", lambda *_: None)
+    monkeypatch.setattr("dsgd.sweeps.jobs.check_trackers", lambda *_: None)
     options = {"track": ["tensorboard"], "seeds": 5, "rates": RATES[:2]}
     with pytest.raises(Terminated):
         sweep("cut", observers=[Signals(18)], **options)

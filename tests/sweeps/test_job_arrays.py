@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from dsgd.cli.results.sweep_tables import csv_of_runs, csv_of_table
-from dsgd.study import run_store
+from dsgd.sweeps.results import run_store
 from tests.helpers.sweeps import WORDS, current, resumed_at, states, summary_of
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ from dsgd.data import Digits
 from dsgd.metrics import METRICS
 from dsgd.quantities import is_test_column
 from dsgd.study import Results
-from dsgd.study.analysis.tuning_scores import tuning_table
-from dsgd.study.sweeps.without_validation import TEST_METRICS
+from dsgd.sweeps.results.tuning_scores import tuning_table
+from dsgd.sweeps.without_validation import TEST_METRICS
 from tests.helpers.own_algorithms import Leaky
 from tests.helpers.sweeps import TINY
 
@@ -47,7 +47,7 @@ def scored(monkeypatch):
             {key: [{"step": 0, ACCURACY: 0.1}, {"step": 2, ACCURACY: score(run)}] for key, run in runs.items()}
         )
 
-    monkeypatch.setattr("dsgd.study.sweeps.tuning_job.train_runs", train)
+    monkeypatch.setattr("dsgd.sweeps.tuning_job.train_runs", train)
     return trained
 
 
@@ -120,7 +120,7 @@ def test_a_better_trial_beside_a_failure_is_warned_of_and_a_failed_line_is_no_er
         last = {key: {ACCURACY: end} if end else {"diverged": 1.0} for key, end in ends.items()}
         return Results({key: [{"step": 0, ACCURACY: 0.1}, {"step": 2} | row] for key, row in last.items()})
 
-    monkeypatch.setattr("dsgd.study.sweeps.tuning_job.train_runs", train)
+    monkeypatch.setattr("dsgd.sweeps.tuning_job.train_runs", train)
     grid = {name: GRID[name] for name in ("lr", "algorithm.beta")}
     with pytest.warns(
         UserWarning, match=r"chose 0\.2 with algorithm\.beta=0\.6 .* with algorithm\.beta=0\.3 scores better"

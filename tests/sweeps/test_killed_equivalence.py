@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dsgd.storage.run_folder import read_events
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.forks import Command, ended
 from tests.helpers.hosts import PATIENT
 from tests.helpers.ray_starts import retry_start
@@ -20,7 +20,7 @@ from tests.helpers.waiting import DEADLINE
 PLUGIN = """
 import os, time
 from pathlib import Path
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 advance = Simulation.advance
 

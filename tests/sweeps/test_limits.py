@@ -6,10 +6,10 @@ import networkx as nx
 import pytest
 
 import dsgd
-from dsgd.config.sweeps import read_sweep
+from dsgd.config_parsing.sweeps import read_sweep
 from dsgd.errors import UserError
 from dsgd.storage import run_count
-from dsgd.study.sweeps.settings_grid import runs_of
+from dsgd.sweeps.settings_grid import runs_of
 
 RUN = dsgd.Run(model="linear", n=3, steps=1)
 HUNDRED = [0.001 * k for k in range(1, 101)]

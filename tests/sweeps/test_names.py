@@ -12,12 +12,12 @@ from matplotlib.figure import Figure
 from torch import nn, optim
 
 import dsgd
+from dsgd.analysis.keys import Key
+from dsgd.analysis.names import labelled, with_names
 from dsgd.data import Dirichlet
 from dsgd.errors import KnobError
 from dsgd.gradients import Sam
 from dsgd.study import Results
-from dsgd.study.analysis.keys import Key
-from dsgd.study.analysis.names import labelled, with_names
 from tests.helpers.sweeps import LOSS, TINY
 
 SMALL = {name: value for name, value in TINY.items() if name != "n"} | {"steps": 2}

@@ -9,7 +9,7 @@ import pytest
 
 import dsgd
 from dsgd.storage.run_index import Entry, Request
-from dsgd.study.run_store import read_store, replacements
+from dsgd.sweeps.results.run_store import read_store, replacements
 from tests.helpers.sweeps import TINY, WORDS, seeded, states
 
 pytestmark = pytest.mark.filterwarnings("error:.*(left out|also differ|several runs with one label)")

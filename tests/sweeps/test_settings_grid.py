@@ -9,7 +9,7 @@ from torch import nn
 
 import dsgd
 from dsgd.data import Digits, Dirichlet
-from dsgd.study.sweeps.settings_grid import SettingsGrid, runs_of
+from dsgd.sweeps.settings_grid import SettingsGrid, runs_of
 
 
 @pytest.mark.slow

@@ -178,7 +178,7 @@ def test_an_interrupted_resume_has_given_more_steps_to_the_runs_of_all_jobs(dsgd
 def test_a_run_that_the_system_cannot_read_is_not_trained_again():
     dsgd.sweep(runs := seeded([0], steps=1), "out")
     with (
-        patch("dsgd.study.run_store.read_history", side_effect=OSError(5, "I/O")),
+        patch("dsgd.sweeps.results.run_store.read_history", side_effect=OSError(5, "I/O")),
         pytest.raises(ValueError, match="I/O"),
     ):
         dsgd.sweep(runs, "out")

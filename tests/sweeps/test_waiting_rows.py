@@ -11,7 +11,7 @@ import dsgd
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.storage import run_folder
 from dsgd.storage.run_folder import RunFolder, WaitingRows, read_history
-from dsgd.study.sweeps import StudyError
+from dsgd.sweeps import StudyError
 from tests.helpers.sweeps import assert_same_bits, current, resumed_at
 
 STEPS = 10

@@ -12,19 +12,19 @@ import pytest
 import torch
 
 import dsgd
+from dsgd.analysis.keys import Key
 from dsgd.backends import LocalBackend, local, pool
 from dsgd.cli.train import jobs
 from dsgd.cli.train.jobs import execution_of
 from dsgd.ensemble.threads import thread_count, torch_threads
-from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.cost import Cost
-from dsgd.study.equivalence.measure import EquivalenceJob
-from dsgd.study.sweeps import worker_count
-from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.sweep import SweepJob
-from dsgd.study.sweeps.trainer import Execution
-from dsgd.study.sweeps.worker_count import WORKERS_ADVICE, automatic_workers, is_long_wait, paying_workers
-from dsgd.training.provenance import plugins
+from dsgd.provenance import plugins
+from dsgd.sam_equivalence.cost import Cost
+from dsgd.sam_equivalence.measure import EquivalenceJob
+from dsgd.sweeps import worker_count
+from dsgd.sweeps.jobs import execute
+from dsgd.sweeps.sweep import SweepJob
+from dsgd.sweeps.trainer import Execution
+from dsgd.sweeps.worker_count import WORKERS_ADVICE, automatic_workers, is_long_wait, paying_workers
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ def test_an_equivalence_of_half_a_minute_gets_processes(steps, seeds, workers, t
         raise LookupError(automatic_workers(*arguments))
 
     monkeypatch.setenv("DSGD_MEMORY", "off")
-    monkeypatch.setattr("dsgd.study.sweeps.trainer.automatic_workers", stop)
+    monkeypatch.setattr("dsgd.sweeps.trainer.automatic_workers", stop)
     run = dsgd.Run(model={"widths": [32]}, n=16, batch_size=8, steps=steps)
     job = EquivalenceJob.of(run, seeds=seeds, batches=(128, 1024), rate="scaled", baseline=None)
     execution = Execution(backend=LocalBackend("cpu"), workers=2, adapts_workers=True, shows_progress=True)
@@ -161,7 +161,7 @@ def pools(monkeypatch, own_parts):
     monkeypatch.setattr(worker_count, "SECONDS_TO_START", 1e-6)
     monkeypatch.setattr(jobs, "_is_main_program", lambda: True)
     monkeypatch.setattr(jobs, "default_workers", lambda backend: 2)
-    monkeypatch.setattr("dsgd.study.sweeps.trainer.train_in_pool", fail)
+    monkeypatch.setattr("dsgd.sweeps.trainer.train_in_pool", fail)
     return sizes
 
 

@@ -9,11 +9,11 @@ import pytest
 import torch
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.ensemble.params import as_rows
 from dsgd.gossip import Local
 from dsgd.gossip.local import KEPT
-from dsgd.study.equivalence.assumptions import broken
-from dsgd.training.validation.fit import check
+from dsgd.sam_equivalence.assumptions import broken
 from topologies import (
     BaseK,
     EpidemicLocal,

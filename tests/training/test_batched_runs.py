@@ -12,12 +12,12 @@ from dsgd.data import Digits, River, Shards
 from dsgd.gossip.strategies import GOSSIPS
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.weight_diversity import WeightDiversity
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Mlp, SimBn
-from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.recipe.learning_rates import Constant, Cosine
-from dsgd.training.recipe.optimizers import AdamW, Sgd
-from dsgd.training.task import Task
+from dsgd.optim.learning_rates import Constant, Cosine
+from dsgd.optim.optimizers import AdamW, Sgd
+from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
 from tests.gossip.test_strategies import EXAMPLES, Halfway
 from tests.helpers.algorithms import ANYWHERE
 from tests.helpers.matrices import in_turn

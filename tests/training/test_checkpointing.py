@@ -12,15 +12,15 @@ import pytest
 
 from dsgd.gossip import Local
 from dsgd.models import Mlp
+from dsgd.optim.optimizers import AdamW
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording import checkpoints
 from dsgd.recording.checkpointing import FolderKeeper, Keeping
 from dsgd.recording.checkpoints import NotKept, generations, latest
 from dsgd.storage.files import remove_stale
 from dsgd.storage.run_folder import RunFolder
-from dsgd.training.engine.loop import Stopped, simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import origin
-from dsgd.training.recipe.optimizers import AdamW
+from dsgd.training.loop import Stopped, simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.disks import files_up_to
 from tests.helpers.worlds import CPU, FILES, kept, world_after
 

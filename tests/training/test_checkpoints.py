@@ -15,6 +15,8 @@ from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
 from dsgd.gradients.weight_diversity import WeightDiversity
 from dsgd.models import Mlp
+from dsgd.optim.optimizers import OPTIMIZERS, Sgd
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording import checkpoints
 from dsgd.recording.checkpointing import FolderKeeper, Keeping
 from dsgd.recording.checkpoints import Refused, generations, latest, save
@@ -23,13 +25,11 @@ from dsgd.recording.stored.opening import OpenRun
 from dsgd.recording.stored.policy import Purpose, require
 from dsgd.storage.manifest import MANIFEST, Damaged
 from dsgd.storage.run_folder import RunFolder
-from dsgd.training.engine.gathering import local_state
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation, World
+from dsgd.training.gathering import local_state
+from dsgd.training.loop import simulate
 from dsgd.training.memory import layout_of
-from dsgd.training.provenance.fingerprint import origin
-from dsgd.training.recipe.optimizers import OPTIMIZERS, Sgd
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation, World
 from tests.helpers.matrices import in_turn
 from tests.helpers.worlds import CPU, FILES, kept, world_after
 

@@ -12,7 +12,7 @@ from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.ledger import Ledger, Message
 from dsgd.errors import KnobError
 from dsgd.models import Mlp
-from dsgd.training.provenance.fingerprint import key
+from dsgd.provenance.fingerprint import key
 from topologies import PostLocal, Static, Topology
 
 ATC = "adapt_then_combine"

@@ -12,12 +12,12 @@ from dsgd.ensemble.kernels import Network, way_of
 from dsgd.ensemble.objective import Batch, Tilted, at_worst, network
 from dsgd.ensemble.params import Params
 from dsgd.gradients.sam import Sam
+from dsgd.learning_task.task import Task, module_for
 from dsgd.metrics import Accuracy
 from dsgd.models import Mlp, SimBn, TwoLayer
-from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
+from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
 from dsgd.training.run import Run
-from dsgd.training.task import Task, module_for
 from tests.helpers.matrices import in_turn
 from tests.helpers.rows import near
 from topologies import Static, Topology

@@ -14,8 +14,8 @@ from dsgd.ensemble.ledger import ledger_from
 from dsgd.errors import KnobError
 from dsgd.gradients import Estimate
 from dsgd.recording.stored.opening import stored_work
+from dsgd.stepping.clock.work import Work
 from dsgd.storage.run_record import read_record
-from dsgd.training.clock.work import Work
 
 SECONDS = "simulated_seconds"
 FREE = {"gradient_time": "32 s"}  # one second per example, and none for messages

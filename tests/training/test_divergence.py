@@ -18,13 +18,13 @@ from dsgd.errors import Diverged
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
 from dsgd.models import Mlp
+from dsgd.optim.learning_rates import Constant
 from dsgd.storage.run_folder import RunFolder, read_history, read_summary
 from dsgd.study.runner import Claim, Report, StudyError, conduct
-from dsgd.training.engine.batched_runs import BatchedRuns, simulate_batch
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.training.batched_runs import BatchedRuns, simulate_batch
+from dsgd.training.loop import simulate
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation
 
 CPU = LocalBackend("cpu")
 SENTENCE = r"replica \d (is|and \d more are) not finite after 2 steps; the .* loss grew .*; lower learning_rate.lr"

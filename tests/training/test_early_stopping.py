@@ -12,11 +12,11 @@ import torch
 import dsgd
 from dsgd.backends.local import LocalBackend
 from dsgd.backends.supervisor import supervise
+from dsgd.provenance.fingerprint import key
 from dsgd.recording.display.meter import Meter
-from dsgd.study.equivalence.notes import details_of
-from dsgd.study.equivalence.plan import Plan
+from dsgd.sam_equivalence.notes import details_of
+from dsgd.sam_equivalence.plan import Plan
 from dsgd.training import EarlyStopping, Run
-from dsgd.training.provenance.fingerprint import key
 from tests.helpers.doomed import Doomed, by_signal, gated
 from tests.helpers.fleets import Forked, Keeping, patient_terms
 from tests.helpers.planted_arms import arm, history

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 import dsgd
-from dsgd.training.provenance import fingerprint
-from dsgd.training.provenance.fingerprint import key
+from dsgd.provenance import fingerprint
+from dsgd.provenance.fingerprint import key
 
 
 def test_the_numerics_version_changes_the_key_and_an_edit_of_dsgd_does_not(monkeypatch):

@@ -16,10 +16,10 @@ from dsgd.ensemble.modules.verdict import Fusion
 from dsgd.ensemble.objective import Batch
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.threads import side_by_side
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.batched_runs import packs
+from dsgd.training.loop import simulate
 from dsgd.training.memory.allocations import Allocations, recorded
+from dsgd.training.simulation import Simulation
 from tests.helpers.fusion import Calls, classifier
 from tests.helpers.post import everywhere
 

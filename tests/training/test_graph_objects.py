@@ -13,11 +13,11 @@ from scipy.io import mmwrite
 
 import dsgd
 from dsgd import Run
-from dsgd.config import load_config, parse
+from dsgd.checks.fit import check_mixing
+from dsgd.config_parsing import load_config, parse
 from dsgd.errors import UserError
+from dsgd.provenance.fingerprint import key
 from dsgd.storage.safe_yaml import read_text, to_text
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.validation.fit import check_mixing
 from topologies import WEIGHTS, Explicit, Topology, facts
 from topologies.node_names import names_of
 from topologies.weights import auto, edge_weights, lazy

@@ -8,9 +8,9 @@ import torch
 
 import dsgd
 from dsgd.backends.local import LocalBackend
-from dsgd.training.engine.hooks import HOOKS, Hook
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.hooks import HOOKS, Hook
+from dsgd.training.loop import simulate
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import everywhere
 
 LIMIT = 200_000  # bytes; per step the ring sends 39,040 and the complete graph 58,560
@@ -46,7 +46,7 @@ def on_workers(runs):
 def test_a_new_rule_ends_each_run_at_its_own_step(small, monkeypatch, train, rule, last_steps):
     runs = [small(graph, measure_every=5) for graph in ("ring", "complete")]
     shorter = alone([replace(run, steps=steps) for run, steps in zip(runs, last_steps, strict=True)])
-    monkeypatch.setattr("dsgd.training.engine.monitor.HOOKS", (*HOOKS, rule))
+    monkeypatch.setattr("dsgd.training.monitor.HOOKS", (*HOOKS, rule))
     for result, expected in zip(train(runs), shorter, strict=True):
         assert result.stopped_early == "too many bytes"
         assert [row["step"] for row in result.history] == [row["step"] for row in expected.history]
@@ -54,14 +54,14 @@ def test_a_new_rule_ends_each_run_at_its_own_step(small, monkeypatch, train, rul
 
 
 def test_the_last_evaluation_is_no_early_stop(small, monkeypatch):
-    monkeypatch.setattr("dsgd.training.engine.monitor.HOOKS", (*HOOKS, BeforeStep, AtRow))
+    monkeypatch.setattr("dsgd.training.monitor.HOOKS", (*HOOKS, BeforeStep, AtRow))
     result = dsgd.train(small(steps=6))
     assert result.history[-1]["bytes_sent"] > LIMIT
     assert result.stopped_early == ""
 
 
 def test_a_run_that_another_hook_ends_saves_the_plateau_before_its_last_row(small, monkeypatch):
-    monkeypatch.setattr("dsgd.training.engine.monitor.HOOKS", (*HOOKS, AtRow))
+    monkeypatch.setattr("dsgd.training.monitor.HOOKS", (*HOOKS, AtRow))
     run = small(measure_every=5, early_stopping={"monitor": "min:step", "patience": 9})
     saved = []
     keeper = SimpleNamespace(every=0, stopping=lambda: False, keep_last=lambda world, params: saved.append(world))
@@ -70,7 +70,7 @@ def test_a_run_that_another_hook_ends_saves_the_plateau_before_its_last_row(smal
 
 
 def test_advice_on_an_evaluation_comes_between_its_row_and_its_snapshot(small, monkeypatch):
-    monkeypatch.setattr("dsgd.training.engine.hooks.advice.initial_loss_warning", lambda row: "advice")
+    monkeypatch.setattr("dsgd.training.hooks.advice.initial_loss_warning", lambda row: "advice")
     heard = []
     observer = SimpleNamespace(
         measured=lambda row: heard.append("row"),

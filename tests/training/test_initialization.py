@@ -8,10 +8,10 @@ from dsgd.data import Shards
 from dsgd.ensemble.rng import stream_key
 from dsgd.gossip import Local
 from dsgd.gradients.plain import Plain
+from dsgd.learning_task.task import Task
 from dsgd.models import Mlp, ResNet18
 from dsgd.parallel import Gossip
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 
 CPU = torch.device("cpu")
 

@@ -8,8 +8,8 @@ import torch
 from torch import nn
 
 import dsgd
+from dsgd.learning_task.pretraining import Saved
 from dsgd.storage import inputs
-from dsgd.training.recipe.pretraining import Saved
 from tests.helpers.stored import Stop
 
 RELEASED = Path(__file__).parents[1] / "released"
@@ -113,8 +113,8 @@ def test_a_sweep_trains_again_from_other_weights_under_the_same_name(tmp_path):
 )
 def test_the_checkpoints_of_every_release_give_their_averaged_model(name, tmp_path):
     from dsgd.recording.checkpoints import latest
+    from dsgd.stepping import modifiers
     from dsgd.storage.run_folder import read_config
-    from dsgd.training import modifiers
 
     folder = shutil.copytree(RELEASED / name, tmp_path / "old")
     config = read_config(folder)

@@ -14,8 +14,8 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.data import Digits, EmergingClasses, InputNoise, LabelNoise, Libsvm, Regression, Table, Validated
 from dsgd.data.kept_preprocessing import KEPT
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.recipe.pretraining import Saved
+from dsgd.learning_task.pretraining import Saved
+from dsgd.provenance.fingerprint import key
 
 pytestmark = pytest.mark.filterwarnings("error:pretraining", "ignore:replicas flew apart", "ignore:loss rose")
 

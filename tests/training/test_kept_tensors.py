@@ -7,7 +7,7 @@ import torch
 
 import dsgd
 from dsgd.gradients import GRADIENTS, Estimate
-from dsgd.training.recipe.optimizers import AdamW, Grouped, Sgd
+from dsgd.optim.optimizers import AdamW, Grouped, Sgd
 from tests.helpers.large import as_if_large
 
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from dsgd.training.recipe.learning_rates import LEARNING_RATES, Constant, Cosine, Multistep
+from dsgd.optim.learning_rates import LEARNING_RATES, Constant, Cosine, Multistep
 from dsgd.training.run import Run
 from topologies.arguments import knob_of
 

@@ -11,9 +11,9 @@ from torch.nn.functional import cross_entropy
 
 import dsgd
 from dsgd.backends.local import LocalBackend
+from dsgd.checks.fit import sampler_of
 from dsgd.ensemble.params import Scaled
 from dsgd.errors import KnobError
-from dsgd.training.validation.fit import sampler_of
 from tests.helpers.algorithms import fitting
 from tests.reference.ways import as_if_wide
 

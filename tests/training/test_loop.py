@@ -9,14 +9,14 @@ from torch.nn.functional import cross_entropy
 from dsgd.backends import train
 from dsgd.data import NoData
 from dsgd.gossip import Local
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, Consensus
 from dsgd.models import Quadratic
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.learning_rates import Constant, Multistep
-from dsgd.training.recipe.optimizers import AdamW, Sgd
+from dsgd.optim.learning_rates import Constant, Multistep
+from dsgd.optim.optimizers import AdamW, Sgd
+from dsgd.training.loop import simulate
 from dsgd.training.run import Run
-from dsgd.training.task import Task
+from dsgd.training.simulation import Simulation
 from topologies import Static, Topology
 
 CPU = torch.device("cpu")

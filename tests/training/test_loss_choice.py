@@ -9,10 +9,10 @@ from torch import nn
 from torch.nn import functional
 
 import dsgd
+from dsgd.checks import loss_choice
+from dsgd.checks.module_check import check_of
 from dsgd.errors import ConfigError, InputError
 from dsgd.recording.stored.migrations import FITTING_LOSS
-from dsgd.training.validation import loss_choice
-from dsgd.training.validation.module_check import check_of
 from tests.helpers.outputs import CASES, LABELS, Ends, Focal, Ids, X, run_of
 from tests.helpers.waiting import DEADLINE
 from tests.helpers.worlds import forget_corrections

@@ -6,13 +6,13 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.config.checks import check_model
+from dsgd.backends.preflight import check_model
 from dsgd.data import NoData
 from dsgd.gradients.sam import Sam
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy, ClassAccuracy, Consensus, Curvature
 from dsgd.models import Cnn, Mlp, Quadratic
-from dsgd.training.settings.problems import ConfigError
-from dsgd.training.task import Task
+from dsgd.settings.problems import ConfigError
 
 
 @dataclass(frozen=True)

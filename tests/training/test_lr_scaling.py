@@ -11,11 +11,11 @@ from torch.optim.lr_scheduler import ChainedScheduler, LinearLR, StepLR
 
 import dsgd
 from dsgd import Run
-from dsgd.config import ConfigError, parse
+from dsgd.checks.fit import check, sampler_of
+from dsgd.config_parsing import ConfigError, parse
+from dsgd.optim.learning_rates import LEARNING_RATES
+from dsgd.provenance.fingerprint import key
 from dsgd.training import Constant, Cosine, LrScaling, Warmup, per_epoch
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.recipe.learning_rates import LEARNING_RATES
-from dsgd.training.validation.fit import check, sampler_of
 
 LINEAR = {"name": "linear", "base_batch_size": 8}
 STEP = partial(StepLR, step_size=3, gamma=0.5)

@@ -19,11 +19,10 @@ from dsgd.backends.local import LocalBackend
 from dsgd.ensemble import rng
 from dsgd.ensemble.kernels.shared_inputs import SharedInputs
 from dsgd.gradients import Sam
-from dsgd.training import Sgd
-from dsgd.training.engine import stacking
-from dsgd.training.engine.hooks import initial_stability
-from dsgd.training.engine.stacking import missing_declarations, packs
-from dsgd.training.node_names import client_order
+from dsgd.settings.node_names import client_order
+from dsgd.training import Sgd, stacking
+from dsgd.training.hooks import initial_stability
+from dsgd.training.stacking import missing_declarations, packs
 from tests.helpers.mixed_stacks import CASES, Lookahead, Squashed, accepted, check_each_as_alone
 
 CPU = LocalBackend("cpu")

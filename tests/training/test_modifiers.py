@@ -19,12 +19,12 @@ from dsgd.gossip.mixers import OneRun
 from dsgd.gradients import Plain
 from dsgd.parallel import Gossip
 from dsgd.reports.part_names import OF_MESSAGES
-from dsgd.study.equivalence.assumptions import broken
-from dsgd.training import modifiers
-from dsgd.training.engine.fast import shortcuts
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.modifiers.aggregation import screened
-from dsgd.training.modifiers.modifier import Modifier
+from dsgd.sam_equivalence.assumptions import broken
+from dsgd.stepping import modifiers
+from dsgd.stepping.modifiers.aggregation import screened
+from dsgd.stepping.modifiers.modifier import Modifier
+from dsgd.training.fast import shortcuts
+from dsgd.training.simulation import Simulation
 from tests.helpers.large import as_if_large
 from tests.helpers.worlds import corrections_for, fault_warning
 
@@ -89,7 +89,7 @@ def test_a_new_modifier_takes_no_shortcut(small, add, monkeypatch, algorithm, ow
         raise LookupError("a shortcut")
 
     monkeypatch.setattr(owner, shortcut, taken)
-    monkeypatch.setattr("dsgd.training.engine.simulation.one_pass_pays", lambda *_: shortcut == "advance")
+    monkeypatch.setattr("dsgd.training.simulation.one_pass_pays", lambda *_: shortcut == "advance")
     with as_if_large(100):
         with pytest.raises(LookupError, match="a shortcut"):
             dsgd.train(small(n=8, algorithm=algorithm, steps=2))

@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 
 import dsgd
+from dsgd.checks.fit import check, check_mixing
 from dsgd.errors import UserError
 from dsgd.storage import read_history
-from dsgd.training.validation.fit import check, check_mixing
 from topologies import Topology
 from topologies.networks import Wan
 

@@ -16,7 +16,7 @@ import dsgd
 from dsgd.backends import supervisor, tracing
 from dsgd.backends.local import LocalBackend
 from dsgd.errors import ConfigError
-from dsgd.training.engine.divergence.repetition import Repetition
+from dsgd.training.divergence.repetition import Repetition
 from tests.helpers.fleets import Kept
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]

@@ -1,7 +1,7 @@
 """A dozen runs end at the numbers they had when `NUMERICS` was last raised.
 
 Where one does not, finished runs of studies and sweeps would be taken for what they no longer are: raise `NUMERICS` in
-dsgd/training/provenance/fingerprint.py, then write the new numbers by `python -m tests.training.test_numerics`.
+dsgd/provenance/fingerprint.py, then write the new numbers by `python -m tests.training.test_numerics`.
 """
 
 import json
@@ -12,8 +12,8 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.config import load
-from dsgd.training.provenance.fingerprint import NUMERICS
+from dsgd.config_parsing import load
+from dsgd.provenance.fingerprint import NUMERICS
 
 KEPT = Path(__file__).with_name("numerics.json")
 SMALL = "topology.n=4 steps=4 batch_size=8 dtype=float64 measure_every=4 evaluation=full"

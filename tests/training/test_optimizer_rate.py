@@ -9,9 +9,9 @@ from torch import optim
 
 import dsgd
 from dsgd.errors import KnobError
+from dsgd.provenance.stored_configs import changed_defaults
 from dsgd.recording.stored.kept_defaults import with_defaults
 from dsgd.training import Constant, Cosine, Run, Sgd, Warmup
-from dsgd.training.provenance.stored_configs import changed_defaults
 
 ADAMW = partial(optim.AdamW, lr=2e-5)
 STEP_LR = partial(optim.lr_scheduler.StepLR, step_size=9)

@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from dsgd.ensemble.params import stack
-from dsgd.training.recipe.optimizers import OPTIMIZERS, AdamW, Lamb, ProjectedSgd, Sgd
+from dsgd.optim.optimizers import OPTIMIZERS, AdamW, Lamb, ProjectedSgd, Sgd
 
 ORACLES = [
     (Sgd(), lambda p: torch.optim.SGD(p, lr=0.1)),

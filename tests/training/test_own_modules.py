@@ -9,8 +9,8 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from dsgd.training.provenance import fingerprint, own_modules, plugins
-from dsgd.training.provenance.fingerprint import key
+from dsgd.provenance import fingerprint, own_modules, plugins
+from dsgd.provenance.fingerprint import key
 from dsgd.training.run import Run
 from tests.helpers.commands import SMALL
 from tests.helpers.forks import FORKS
@@ -248,8 +248,7 @@ def key_of_script(script):
 def test_the_modules_of_a_script_count(tmp_path):
     script = written(tmp_path, *WAYS["at depth"])
     script.write_text(
-        script.read_text()
-        + "\nfrom dsgd.training.provenance.fingerprint import key\nKEY = key(dsgd.Run(model=own()))\n"
+        script.read_text() + "\nfrom dsgd.provenance.fingerprint import key\nKEY = key(dsgd.Run(model=own()))\n"
     )
 
     def said():

@@ -8,8 +8,8 @@ import pytest
 
 from dsgd.gradients import GRADIENTS
 from dsgd.introspection.user_frames import place_of
-from dsgd.training.provenance import plugins
-from dsgd.training.provenance.fingerprint import key, origin
+from dsgd.provenance import plugins
+from dsgd.provenance.fingerprint import key, origin
 from dsgd.training.run import Run
 from topologies import Static, Topology
 

@@ -12,13 +12,13 @@ from dsgd.data.sampling import reshuffled_passes
 from dsgd.ensemble.rng import stream_key
 from dsgd.ensemble.threads import torch_threads
 from dsgd.gossip import Local
+from dsgd.learning_task.pretraining import Pretrained, Scratch, _trained
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Accuracy
 from dsgd.models import Mlp, SimBn
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import data_digest, key
-from dsgd.training.recipe.pretraining import Pretrained, Scratch, _trained
-from dsgd.training.task import Task
+from dsgd.provenance.fingerprint import data_digest, key
+from dsgd.training.batched_runs import packs
+from dsgd.training.simulation import Simulation
 
 BEFORE = Pretrained(Digits(), steps=30, batch_size=8)
 

@@ -19,7 +19,7 @@ from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.models import Mlp
 from dsgd.training import AdamW, Grouped, Sgd, Task, TorchOptimizer, TorchScheduler
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.fusion import Calls, classifier, with_formulas
 
 UNEVEN = Task(Digits(train_size=64), Dirichlet(0.3, 3))
@@ -187,7 +187,7 @@ def test_one_compilation_serves_all_replicas_and_steps(small, monkeypatch, backe
 
         monkeypatch.setattr(torch, "compile", without_inductor)
     # On a GPU the rule allows dropout.
-    monkeypatch.setattr("dsgd.training.validation.module_check.gains_by_compiling", lambda *_: True)
+    monkeypatch.setattr("dsgd.checks.module_check.gains_by_compiling", lambda *_: True)
     module = with_formulas(nn.BatchNorm1d(7), nn.Dropout(0.2))
     run, before = small(model=module, gradient="sam", fusion="never", steps=3), counters["stats"]["unique_graphs"]
     compiled = dsgd.train(replace(run, compile=True))

@@ -8,11 +8,11 @@ from torch import nn
 
 import dsgd
 from dsgd.algorithms import AdaptThenCombine
-from dsgd.config import read
+from dsgd.config_parsing import read
 from dsgd.data import Shards
 from dsgd.gradients import GRADIENTS
 from dsgd.gradients.plain import Plain
-from dsgd.training.settings.registry import KINDS, PARTS, name_of
+from dsgd.settings.registry import KINDS, PARTS, name_of
 from topologies import OnePeerExponential, Topology, build_graph
 
 pytestmark = pytest.mark.usefixtures("own_parts")

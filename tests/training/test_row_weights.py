@@ -14,12 +14,12 @@ from torch.nn.utils import parameters_to_vector
 
 import dsgd
 from dsgd import Run
+from dsgd.checks.fit import check, check_mixing
 from dsgd.cli.entry import main
 from dsgd.data import Digits
 from dsgd.errors import UserError
 from dsgd.parallel.gossip import _run
-from dsgd.training.engine.batched_runs import BatchedRuns, packs, simulate_batch
-from dsgd.training.validation.fit import check, check_mixing
+from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
 from topologies import WEIGHTS, Explicit, Permuted, Topology, facts, stationary_consensus
 
 pytestmark = pytest.mark.filterwarnings("error:.*only row-stochastic")

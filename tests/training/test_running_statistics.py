@@ -17,8 +17,8 @@ from dsgd.gradients.sam import Sam
 from dsgd.metrics import Accuracy
 from dsgd.metrics.accuracy import evaluate
 from dsgd.models import Mlp, ResNet8
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation
 from topologies import Static, Topology
 
 CPU = torch.device("cpu")

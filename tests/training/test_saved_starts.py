@@ -6,10 +6,10 @@ from safetensors.torch import save_file
 
 import dsgd
 from dsgd.gossip import Local
+from dsgd.learning_task.pretraining import Saved
 from dsgd.models import ResNet8
-from dsgd.training.engine.gathering import gather_parameters
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.recipe.pretraining import Saved
+from dsgd.training.gathering import gather_parameters
+from dsgd.training.simulation import Simulation
 
 pytestmark = pytest.mark.slow
 

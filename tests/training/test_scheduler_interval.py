@@ -11,15 +11,15 @@ import torch
 from torch.optim import lr_scheduler
 
 import dsgd
-from dsgd.config import load_config
+from dsgd.checks.fit import check
+from dsgd.config_parsing import load_config
 from dsgd.data import Digits
 from dsgd.errors import UserError
 from dsgd.gossip import Local
+from dsgd.provenance.fingerprint import key
 from dsgd.storage import read_events
 from dsgd.training import Warmup, per_epoch, per_step
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.validation.fit import check
+from dsgd.training.simulation import Simulation
 
 DECAY = partial(lr_scheduler.ExponentialLR, gamma=0.8)
 NAMED = {"name": "torch", "kind": "ExponentialLR", "options": {"gamma": 0.8}}

@@ -8,11 +8,11 @@ import pytest
 import topologies
 from dsgd.backends import train
 from dsgd.data import NoData
+from dsgd.learning_task.task import Task
 from dsgd.metrics import Consensus
 from dsgd.models import Quadratic
-from dsgd.training.recipe.learning_rates import Constant
+from dsgd.optim.learning_rates import Constant
 from dsgd.training.run import Run
-from dsgd.training.task import Task
 from topologies import Static, Topology
 
 ORDERS = ("consensus", "adapt_then_combine")

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 
 
 def odd(shape, classes):

@@ -18,9 +18,9 @@ from dsgd.gossip import Local
 from dsgd.metrics import Equivalence
 from dsgd.metrics.numerics.probe_loss import probe_losses
 from dsgd.metrics.numerics.training_loss import TrainingLoss
-from dsgd.training.engine.batched_runs import BatchedRuns
-from dsgd.training.engine.evaluation.measuring import whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.batched_runs import BatchedRuns
+from dsgd.training.evaluation.measuring import whole_snapshot
+from dsgd.training.simulation import Simulation
 
 X = torch.randint(1, 6, (12, 6), generator=torch.Generator().manual_seed(0))
 TOKENS = X.where(torch.arange(6) < torch.tensor([2, 6, 3, 5, 2, 4, 6, 3, 2, 5, 4, 6])[:, None], -100)

@@ -13,8 +13,8 @@ from dsgd.backends import ProcessesBackend
 from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.errors import KnobError
-from dsgd.training.engine.batched_runs import packs
-from dsgd.training.provenance.fingerprint import key
+from dsgd.provenance.fingerprint import key
+from dsgd.training.batched_runs import packs
 from tests.helpers.worlds import corrections_for
 
 

@@ -9,9 +9,9 @@ from torch import optim
 
 from dsgd.ensemble.params import stack
 from dsgd.ensemble.threads import side_by_side
-from dsgd.training.recipe import torch_optim
-from dsgd.training.recipe.torch_optim import OwnOptimizer
-from dsgd.training.recipe.torch_stacks import ELEMENTWISE
+from dsgd.optim import torch_optim
+from dsgd.optim.torch_optim import OwnOptimizer
+from dsgd.optim.torch_stacks import ELEMENTWISE
 from tests.helpers.large import as_if_large
 
 ROWS = 4

@@ -13,21 +13,21 @@ from safetensors.torch import save_model
 from torch import nn
 
 import dsgd
+from dsgd.checks.fit import check
 from dsgd.data import Digits
 from dsgd.ensemble.modules.tensors import tensors_of
 from dsgd.gossip import Local
 from dsgd.gossip.shared_part import is_local
+from dsgd.learning_task.pretraining import Saved
 from dsgd.models.own import from_torch
+from dsgd.provenance.fingerprint import key
+from dsgd.sam_equivalence.rivals import centralized_run
 from dsgd.storage.inputs import given_names
 from dsgd.storage.model_record import MODEL_RECORD, ModelRecord
 from dsgd.storage.snapshots import read_leaves, write_leaves
 from dsgd.storage.weight_files import read_weight_file
-from dsgd.study.equivalence.rivals import centralized_run
-from dsgd.training.engine.gathering import gather_parameters
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.recipe.pretraining import Saved
-from dsgd.training.validation.fit import check
+from dsgd.training.gathering import gather_parameters
+from dsgd.training.simulation import Simulation
 from tests.helpers.worlds import corrections_for
 
 pytestmark = pytest.mark.slow
@@ -130,7 +130,7 @@ def test_each_warm_start_of_a_chain_equals_the_folders_model(seed, links, monkey
         is_copied = draw.choice([True, False])
         body_fits = draw.choice([True, False]) or source is None
         monkeypatch.setattr("dsgd.storage.inputs.MOST_BYTES", 2**20 if is_copied else 100)
-        monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 2**20 if body_fits else 100)
+        monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", 2**20 if body_fits else 100)
         run = draw_run(draw, model, source, n=n, seed=link)
         folder = f"run{link}"
         result = dsgd.train(run, out=folder)
@@ -200,7 +200,7 @@ def test_random_frozen_weights_of_an_instance_come_back_without_the_data(mode):
 
 
 def test_the_copy_in_inputs_stands_for_the_source(monkeypatch):
-    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", 100)
     first = run_of(**CHURN)
     dsgd.train(first, out="first")
     dsgd.train(run_of(head, "first"), out="second")
@@ -217,7 +217,7 @@ def test_only_large_frozen_tensors_need_a_source_that_is_too_large_to_copy(fate,
     dsgd.train(run_of(), out="first")
     dsgd.train(run_of(head, "first"), out="small")
     assert "is not copied" in capsys.readouterr().err
-    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", 100)
     dsgd.train(run_of(head, "first"), out="between")
     dsgd.train(run_of(head, "between"), out="large")
     shutil.rmtree("between")
@@ -323,7 +323,7 @@ def masked(ones, persistent=True):
 @pytest.mark.parametrize("most_bytes", [100, 2**20])
 @pytest.mark.filterwarnings("error:pretraining")
 def test_a_model_keeps_its_constant_buffer_unless_the_saved_run_loaded_one(most_bytes, monkeypatch):
-    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", most_bytes)
+    monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", most_bytes)
     dsgd.train(run_of(masked(64)), out="first")
     result = dsgd.train(run_of(masked(64), "first"), out="second")
     with pytest.warns(UserWarning, match="mask; the model keeps its own"):
@@ -346,7 +346,7 @@ def test_random_tensors_that_are_not_saved_name_their_seed(monkeypatch):
         start_of(run_of(model, "first"))
     assert_starts_from(run_of(model, "first", seed=3), result)
 
-    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", 100)
     result = dsgd.train(run_of(head, seed=3), out="large")
     with pytest.raises(ValueError, match=r"large.ensemble.*seed=3"):
         start_of(run_of(source="large"))
@@ -395,7 +395,7 @@ def test_the_refusal_of_only_local_parameters_gives_settings_that_work():
 
 @pytest.mark.thorough
 def test_the_third_run_of_a_chain_finds_a_large_body_before_it_has_a_folder(monkeypatch):
-    monkeypatch.setattr("dsgd.training.recipe.saved_weights.MOST_FROZEN_BYTES", 100)
+    monkeypatch.setattr("dsgd.learning_task.saved_weights.MOST_FROZEN_BYTES", 100)
     dsgd.train(run_of(), out="first")
     dsgd.train(run_of(head, "first"), out="second")
     run = run_of(head, "second", running_statistics="recalibrate")

@@ -13,9 +13,9 @@ from torch import nn, optim
 import dsgd
 from dsgd import Run, Task
 from dsgd.data import Digits, Dirichlet, LabelNoise, Regression, Validated
-from dsgd.training.provenance.fingerprint import key
-from dsgd.training.recipe.learning_rates import Cosine, Warmup
-from dsgd.training.recipe.optimizers import Sgd
+from dsgd.optim.learning_rates import Cosine, Warmup
+from dsgd.optim.optimizers import Sgd
+from dsgd.provenance.fingerprint import key
 from dsgd.training.run import derive
 from topologies import Topology
 

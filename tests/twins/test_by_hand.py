@@ -16,8 +16,8 @@ from dsgd.ensemble.params import as_rows
 from dsgd.ensemble.perturbations import Noise
 from dsgd.ensemble.rng import stream_key
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.engine.twins.points import rotated_deviations, rotation_of_replicas
+from dsgd.training.simulation import Simulation
+from dsgd.training.twins.points import rotated_deviations, rotation_of_replicas
 from tests.helpers.own_modules import CPU, built
 from tests.helpers.worlds import world_after
 

@@ -5,7 +5,7 @@ import torch
 
 from dsgd.ensemble.perturbations import Noise
 from dsgd.gossip import Local
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.simulation import Simulation
 from tests.helpers.own_modules import CPU
 from tests.helpers.worlds import world_after
 

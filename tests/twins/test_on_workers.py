@@ -9,8 +9,8 @@ from torch import nn
 from dsgd.ensemble.state import STATISTICS
 from dsgd.gossip import Local
 from dsgd.gradients import Estimate
-from dsgd.training.engine.simulation import Simulation
-from dsgd.training.feed import Feed
+from dsgd.learning_task.feed import Feed
+from dsgd.training.simulation import Simulation
 from tests.helpers.post import everywhere
 from tests.helpers.worlds import CPU
 

@@ -7,21 +7,21 @@ import pytest
 import torch
 
 import dsgd
-from dsgd.config import load
+from dsgd.checks.fit import check
+from dsgd.config_parsing import load
 from dsgd.errors import UserError
 from dsgd.gossip import Local
 from dsgd.gradients import Estimate, Plain, WeightDiversity
 from dsgd.gradients.covariance import Stationary
+from dsgd.provenance.fingerprint import origin
 from dsgd.recording.checkpoints import latest, save
 from dsgd.reports.measurements import columns
 from dsgd.storage.run_record import read_record
-from dsgd.training.engine.loop import simulate
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.loop import simulate
 from dsgd.training.memory import footprint_of, needed
 from dsgd.training.memory.footprint import GAPS
-from dsgd.training.provenance.fingerprint import origin
 from dsgd.training.run import twin_names
-from dsgd.training.validation.fit import check
+from dsgd.training.simulation import Simulation
 from tests.helpers.allocations import bytes_of_tensors
 from tests.helpers.fleets import Keeping, close
 from tests.helpers.own_modules import HEALTHY, ODD, run_of

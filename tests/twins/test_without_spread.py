@@ -8,9 +8,9 @@ import pytest
 import dsgd
 from dsgd.data import Digits, Shards
 from dsgd.errors import UserError
+from dsgd.settings.registry import KINDS
 from dsgd.training import Task
 from dsgd.training.run import twin_names
-from dsgd.training.settings.registry import KINDS
 from tests.helpers import own_modules
 from tests.helpers.own_algorithms import Median, Summed, Weighed
 from tests.reference.cases import first_run

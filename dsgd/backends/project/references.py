@@ -17,9 +17,9 @@ from dsgd.data.changes import file_and_member
 from dsgd.data.lazy.digest import OUTPUTS, folders_of
 from dsgd.data.lazy.reader import Reader
 from dsgd.introspection.own_code import file_of, is_installed
-from dsgd.training.provenance.plugins import carried
+from dsgd.learning_task.task import brings_examples
+from dsgd.provenance.plugins import carried
 from dsgd.training.run import Run
-from dsgd.training.task import brings_examples
 
 LONGEST_PATH = 1024
 CODE = (type, FunctionType, ModuleType)

@@ -12,10 +12,10 @@ from pathlib import Path
 from pathspec import GitIgnoreSpec
 
 from dsgd.backends.supervisor import BackendError
+from dsgd.provenance.own_parts import OURS
 from dsgd.storage.host import git_ignore_files
 from dsgd.storage.inputs import is_run
 from dsgd.storage.run_index import INDEX
-from dsgd.training.provenance.own_parts import OURS
 from topologies.formats.texts import read_text
 
 ROOT_MARKERS = (".git", "pyproject.toml")

@@ -20,8 +20,8 @@ from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker_output import tell
 from dsgd.data.lazy.reader import Reader
 from dsgd.introspection.own_code import file_of, is_installed, is_installed_file
+from dsgd.provenance.own_modules import Loader
 from dsgd.training.memory.room import in_bytes
-from dsgd.training.provenance.own_modules import Loader
 from dsgd.training.run import Run
 
 MOST_BYTES, MOST_FILES = 250_000_000, 100_000  # the head keeps the archive in memory, and takes 512 MiB at most

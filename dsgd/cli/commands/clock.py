@@ -39,7 +39,7 @@ def clock(
     or written, so an asynchronous run takes only its own network. With --json, also print the time of each evaluation.
     """
     from dsgd.cli.results.clock import clocked, described
-    from dsgd.config import content_of
+    from dsgd.config_parsing import content_of
 
     load_code(model, data, loss, run)
     words = with_code(content_of(run), [], model, data, loss) if run.is_file() else []

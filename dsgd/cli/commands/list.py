@@ -27,8 +27,8 @@ def list_table(
 ) -> None:
     """List the components available in a configuration."""
     from dsgd.cli.info.list import LISTED, TABLES, description, entries
-    from dsgd.config import ConfigError
-    from dsgd.training.settings.problems import choice
+    from dsgd.config_parsing import ConfigError
+    from dsgd.settings.problems import choice
 
     if table is None:
         names = {name: list(rows) for name, rows in TABLES.items()}

@@ -61,7 +61,7 @@ def resume(
     from dsgd.cli.train.run import go_on
     from dsgd.recording.output_folder import output_folder
     from dsgd.storage.integrity import damage_of
-    from dsgd.study.run_store import holds_runs, is_only_tuned
+    from dsgd.sweeps.results.run_store import holds_runs, is_only_tuned
 
     typed = [*(overrides or ()), *["--strict"] * strict, *["--other-version"] * other_version, *["--json"] * as_json]
     typed += [*(f"--track={name}" for name in track or ()), *[f"--storage={storage}"] * bool(storage)]

@@ -79,7 +79,7 @@ def run(
     from dsgd.cli.train import dry_run as dry_runs
     from dsgd.cli.train import sweep
     from dsgd.cli.train.run import on_all_gpus, train
-    from dsgd.study.run_store import is_sweep
+    from dsgd.sweeps.results.run_store import is_sweep
 
     settings = read_settings(arguments, model, data, loss, overrides_of(device, insecure_cluster))
     if settings.sweep.swept or as_sweep or (out and is_sweep(out)):

@@ -16,9 +16,9 @@ from dsgd.cli.output import say
 from dsgd.declarations import declared
 from dsgd.ensemble.kernels.compilers import lacking_to_compile
 from dsgd.introspection.versions import installed, newer_than_tested, release_numbers
+from dsgd.learning_task.task import TASKS
 from dsgd.storage.files import writable
 from dsgd.storage.host import machine
-from dsgd.training.task import TASKS
 
 PACKAGES = ("torch", "numpy", "scipy", "networkx", "scikit-learn", "matplotlib", "pydantic", "ray", "cvxpy", "numba")
 

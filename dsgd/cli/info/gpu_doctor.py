@@ -10,15 +10,15 @@ from textwrap import fill
 
 from dsgd._version import __version__
 from dsgd.backends.ray_cluster import check_address
+from dsgd.checks.fit import rehearse
 from dsgd.cli import output
 from dsgd.cli.plugins import with_code
 from dsgd.errors import ConfigError, bad_value, problems_of
 from dsgd.introspection.versions import installed, newer_than_tested
+from dsgd.provenance.plugins import carried
 from dsgd.selftest.checks import CHECKS, Line, examine
 from dsgd.selftest.user_models import UserCode
 from dsgd.storage.host import machine
-from dsgd.training.provenance.plugins import carried
-from dsgd.training.validation.fit import rehearse
 
 WIDTH = max(map(len, CHECKS))
 LONGEST_PATIENCE = 1000

@@ -14,8 +14,8 @@ from dsgd.declarations import declared
 from dsgd.gradients import SpectralSam
 from dsgd.gradients.gradient import GradientTraits
 from dsgd.metrics.landscape import KINDS as PLANES
-from dsgd.training.settings.registry import KINDS, PARTS
-from dsgd.training.settings.twins import TWINS
+from dsgd.settings.registry import KINDS, PARTS
+from dsgd.settings.twins import TWINS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import Any
 
 from dsgd.cli import output
-from dsgd.config.overrides import with_overrides
+from dsgd.config_parsing.overrides import with_overrides
 from dsgd.errors import ConfigError
 from dsgd.recording.timing import network_name, network_of
 from dsgd.reports.network_labels import NetworkLabel, computing_notes
-from dsgd.training.settings.description import describe
-from dsgd.training.settings.named_network import check_network, computing_time, on_graph
+from dsgd.settings.description import describe
+from dsgd.settings.named_network import check_network, computing_time, on_graph
 from topologies import NETWORKS, Identity, MixingMatrix, NetworkProfile, Schedule, seconds_a_step
 from topologies.clock import SETTLED, MissingLink
 from topologies.networks import Custom, network_doubts

@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from dsgd.platforms import on_windows
-from dsgd.training.settings.problems import refuse
+from dsgd.settings.problems import refuse
 
 NAMES = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 SECONDS = 180

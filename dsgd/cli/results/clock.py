@@ -10,18 +10,18 @@ from typing import Any
 from dsgd.cli import output
 from dsgd.cli.info.networks import networks_of, say_files
 from dsgd.cli.plugins import known_parts
-from dsgd.config import ConfigError, load_config
+from dsgd.config_parsing import ConfigError, load_config
 from dsgd.recording.stored.opening import stored_settings
 from dsgd.recording.timing import clock, network_name, timeline_in
 from dsgd.reports.network_labels import NetworkLabel, computing_notes
+from dsgd.settings.description import describe
+from dsgd.settings.named_network import computing_time
 from dsgd.storage.input_hashes import check_inputs
 from dsgd.storage.run_folder import CONFIG, has_config
 from dsgd.storage.run_record import read_record
-from dsgd.study.run_store import is_program_sweep, kind_of
+from dsgd.sweeps.results.run_store import is_program_sweep, kind_of
 from dsgd.targets import SECONDS
 from dsgd.training.memory.room import in_bytes
-from dsgd.training.settings.description import describe
-from dsgd.training.settings.named_network import computing_time
 
 
 def clocked(path: Path, networks: Sequence[str], knobs: Sequence[str], overrides: Sequence[str] = ()) -> dict[str, Any]:

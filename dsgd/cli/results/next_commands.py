@@ -11,8 +11,8 @@ from dsgd.storage.files import json_in
 from dsgd.storage.run_folder import read_summary
 from dsgd.storage.run_index import Request, read_job
 from dsgd.study.discovery import study_files
-from dsgd.study.job_kinds import KINDS
-from dsgd.study.run_store import read_requests
+from dsgd.sweeps.results.job_kinds import KINDS
+from dsgd.sweeps.results.run_store import read_requests
 
 CODE_OPTIONS = ("--plugin", "--model", "--data", "--loss")
 

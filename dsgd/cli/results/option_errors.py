@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from dsgd.training.settings.problems import REFUSALS, refuse
+from dsgd.settings.problems import REFUSALS, refuse
 
 
 @contextmanager

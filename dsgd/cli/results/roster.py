@@ -14,12 +14,12 @@ from dsgd.gossip.links.links import Links, LinksTraits, Moment, gone_in, present
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.opening import local_steps_in
 from dsgd.reports.roster import Roster, recorded_roster
+from dsgd.settings.named_network import on_graph
+from dsgd.settings.parts import plain
+from dsgd.settings.problems import REFUSALS, one_line
+from dsgd.settings.rounds import Rounds
+from dsgd.settings.run_fields import read_links
 from dsgd.storage.traffic_file import kept_ledger
-from dsgd.training.settings.named_network import on_graph
-from dsgd.training.settings.parts import plain
-from dsgd.training.settings.problems import REFUSALS, one_line
-from dsgd.training.settings.rounds import Rounds
-from dsgd.training.settings.run_fields import read_links
 from topologies.node_names import names_of
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from dsgd.storage.files import json_in, replacing
 from dsgd.storage.hashes import HASH_ENTRY, check_hash, embed_hash
 from dsgd.storage.run_folder import CONFIG, METRICS, SUMMARY
 from dsgd.storage.run_index import INDEX
-from dsgd.study.run_store import RESULTS, StoredRun
+from dsgd.sweeps.results.run_store import RESULTS, StoredRun
 
 CACHE = ".rows.json"
 SOURCES = (SUMMARY, METRICS, CONFIG, "env.json")

@@ -6,24 +6,24 @@ import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dsgd.analysis.selections import recorded_selection
 from dsgd.cli.output import say
 from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.roster import roster_of
-from dsgd.config import read
-from dsgd.config.program_parts import program_parts
-from dsgd.config.spelling import words
+from dsgd.config_parsing import read
+from dsgd.config_parsing.program_parts import program_parts
+from dsgd.config_parsing.spelling import words
+from dsgd.provenance.plugins import named
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.namesakes import refuse_namesakes
 from dsgd.recording.stored.opening import fault_warnings, open_config, stored_settings
 from dsgd.reports.run import RunReport, run_report
+from dsgd.settings.named_topology import read_topology
+from dsgd.settings.problems import REFUSALS, one_line
 from dsgd.storage.inputs import CONVERTED
 from dsgd.storage.run_folder import CONFIG
-from dsgd.study.analysis.loading import network_in
-from dsgd.study.analysis.selections import recorded_selection
-from dsgd.training.provenance.plugins import named
-from dsgd.training.settings.named_topology import read_topology
-from dsgd.training.settings.problems import REFUSALS, one_line
+from dsgd.sweeps.results.loading import network_in
 
 if TYPE_CHECKING:
     from dsgd.storage.run_record import Record

@@ -19,9 +19,10 @@ from dsgd.cli.output import say, symptom_fields
 from dsgd.cli.plugins import recorded_options
 from dsgd.cli.results.next_commands import argument, rebuildable_requests, stored_command
 from dsgd.cli.results.sweep_tables import counted_runs, is_finished
-from dsgd.config.program_parts import program_parts
+from dsgd.config_parsing.program_parts import program_parts
 from dsgd.diagnosis import diagnose
 from dsgd.recording.display.advice import resume_call
+from dsgd.settings.problems import ConfigError, one_line
 from dsgd.storage.added_metrics import with_added
 from dsgd.storage.files import json_in, read_if_intact
 from dsgd.storage.host import project_in
@@ -47,9 +48,11 @@ from dsgd.storage.run_folder import (
 from dsgd.storage.run_index import INDEX, Request
 from dsgd.storage.run_record import is_running
 from dsgd.storage.run_state import state_of, status_word
-from dsgd.study.analysis.loading import EQUIVALENCE, SWEEP, left_out
-from dsgd.study.job_kinds import KINDS
-from dsgd.study.run_store import (
+from dsgd.study.runner import MARK as STUDY
+from dsgd.study.runner import how_begun
+from dsgd.sweeps.results.job_kinds import KINDS
+from dsgd.sweeps.results.loading import EQUIVALENCE, SWEEP, left_out
+from dsgd.sweeps.results.run_store import (
     RESULTS,
     is_only_tuned,
     is_tuning_run,
@@ -59,9 +62,6 @@ from dsgd.study.run_store import (
     read_requests,
     read_store,
 )
-from dsgd.study.runner import MARK as STUDY
-from dsgd.study.runner import how_begun
-from dsgd.training.settings.problems import ConfigError, one_line
 
 BREAKS = re.compile(r"[\n\r]")
 DEEPEST = 4  # levels below the listed folder

@@ -10,6 +10,10 @@ from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from dsgd.analysis.arms import SEED, Arms, arms_of, value_text
+from dsgd.analysis.outcomes import diverged, in_print, outcome
+from dsgd.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
+from dsgd.analysis.untimed import without_networks
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms
@@ -30,14 +34,10 @@ from dsgd.statistics import FEW_SEEDS
 from dsgd.storage.host import project_in
 from dsgd.storage.later_settings import LENGTHS
 from dsgd.storage.run_record import Record, flat
-from dsgd.study.analysis.arms import SEED, Arms, arms_of, value_text
-from dsgd.study.analysis.first_seeds import lowest_seeds
-from dsgd.study.analysis.loading import run_label
-from dsgd.study.analysis.outcomes import diverged, in_print, outcome
-from dsgd.study.analysis.panels import MOST_BANDS, Look, few_points, panels, swept_settings
-from dsgd.study.analysis.results import Results
-from dsgd.study.analysis.tuning_scores import tuning_table
-from dsgd.study.analysis.untimed import without_networks
+from dsgd.sweeps.results.first_seeds import lowest_seeds
+from dsgd.sweeps.results.loading import run_label
+from dsgd.sweeps.results.results import Results
+from dsgd.sweeps.results.tuning_scores import tuning_table
 from dsgd.targets import SECONDS
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from dsgd.reports.figures import Figure
     from dsgd.reports.paper import Panel
     from dsgd.reports.paper_table import PaperTable
-    from dsgd.study.analysis.loading import Reading
+    from dsgd.sweeps.results.loading import Reading
 
 MOST_PANELS = 12  # of one metric
 MOST_EVALUATIONS = 10  # of a single run, after the first

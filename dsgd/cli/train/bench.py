@@ -6,9 +6,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from dsgd.backends.local import LocalBackend
+from dsgd.backends.preflight import check_backend
 from dsgd.cli.output import say
-from dsgd.config import ConfigError
-from dsgd.config.checks import check_backend
+from dsgd.config_parsing import ConfigError
 from dsgd.errors import Problem
 from dsgd.storage.bundled import shipped_package
 from dsgd.storage.host import environment

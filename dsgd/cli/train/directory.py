@@ -15,7 +15,7 @@ from dsgd.errors import ConfigError, lacks_file
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.storage.launch import directory_digest, find_directory
 from dsgd.storage.run_index import TUNING
-from dsgd.study.run_store import read_store
+from dsgd.sweeps.results.run_store import read_store
 
 Code = list[tuple[str, str]]  # options with their values, such as ("model", "net.py:Net")
 

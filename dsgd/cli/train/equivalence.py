@@ -12,27 +12,27 @@ from typing import Any
 
 import typer
 
+from dsgd.analysis.keys import Key
 from dsgd.backends.local import LocalBackend
+from dsgd.checks.data_line import data_lines
 from dsgd.cli import output
 from dsgd.cli.plugins import config_file, known_parts, warn_of_changes
 from dsgd.cli.train.cost_estimate import driver_peak, size_lines, sizes
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, points_of
-from dsgd.config import ConfigError
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import ConfigError
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.errors import bad_value
+from dsgd.provenance import fingerprint
+from dsgd.provenance.plugins import named
 from dsgd.recording.stored.opening import open_run
 from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
+from dsgd.sam_equivalence.found import Found
+from dsgd.sam_equivalence.measure import EquivalenceJob, estimate
+from dsgd.sam_equivalence.screen import in_text
 from dsgd.storage.run_folder import RUNS, valid_name
-from dsgd.study.analysis.keys import Key
-from dsgd.study.equivalence.found import Found
-from dsgd.study.equivalence.measure import EquivalenceJob, estimate
-from dsgd.study.equivalence.screen import in_text
-from dsgd.study.sweeps.jobs import check_job, execute
-from dsgd.training.provenance import fingerprint
-from dsgd.training.provenance.plugins import named
+from dsgd.sweeps.jobs import check_job, execute
 from dsgd.training.run import Run
-from dsgd.training.validation.data_line import data_lines
 
 LR_FACTORS = "0.5,1,2"
 

@@ -12,13 +12,13 @@ from dsgd.cli.info.doctor import warn_of_gpu, warn_of_torch
 from dsgd.cli.options import as_options
 from dsgd.cli.output import say
 from dsgd.cli.plugins import typed_overrides
-from dsgd.config import ConfigError, backend_and_keeping
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import ConfigError, backend_and_keeping
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.errors import problems_of
+from dsgd.provenance.plugins import named
 from dsgd.recording.signals import status_of
-from dsgd.study.sweeps import RUNS_A_WORKER
-from dsgd.study.sweeps.trainer import Execution, default_workers
-from dsgd.training.provenance.plugins import named
+from dsgd.sweeps import RUNS_A_WORKER
+from dsgd.sweeps.trainer import Execution, default_workers
 
 
 def execution_of(content: Mapping[str, Any], overrides: Sequence[str], workers: int, **fields: Any) -> Execution:

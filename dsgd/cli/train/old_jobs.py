@@ -8,12 +8,12 @@ from typing import Any
 
 from dsgd.cli.options import read_settings
 from dsgd.cli.train import study, sweep, tune
-from dsgd.config.overrides import with_overrides
+from dsgd.config_parsing.overrides import with_overrides
 from dsgd.errors import ConfigError
 from dsgd.recording.stored.kept_defaults import with_defaults
 from dsgd.storage.run_index import Request
 from dsgd.study.runner import StudyJob
-from dsgd.study.sweeps.jobs import Job
+from dsgd.sweeps.jobs import Job
 
 # The options of those commands, and the defaults that they had
 NUMBERS = {"workers": 0, "checkpoint-every": 0, "seed": None, "widen": 4}

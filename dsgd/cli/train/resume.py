@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.cli.plugins import known_parts
 from dsgd.cli.results.next_commands import argument
-from dsgd.config import BESIDE_RUN, Config, ConfigError, load
-from dsgd.config.download import split_download
-from dsgd.config.plugins import Unloaded
+from dsgd.config_parsing import BESIDE_RUN, Config, ConfigError, load
+from dsgd.config_parsing.download import split_download
+from dsgd.config_parsing.plugins import Unloaded
 from dsgd.recording.display.advice import resume_call
 from dsgd.recording.restoring import restore_files, warn_of_missing
 from dsgd.recording.resumed import in_unit_of, length_given
@@ -22,7 +22,7 @@ from dsgd.storage.integrity import finished_runs
 from dsgd.storage.later_settings import LENGTHS, OF_SINGLE_RUNS
 from dsgd.storage.log_check import is_complete
 from dsgd.storage.run_folder import CONFIG, check_format, has_config, read_summary, steps_of
-from dsgd.study.run_store import sweep_of
+from dsgd.sweeps.results.run_store import sweep_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

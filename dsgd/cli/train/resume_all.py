@@ -12,6 +12,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
+from dsgd.analysis.keys import Key
 from dsgd.backends.session import reusing_workers
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import CODE_OPTIONS, programs_in, rebuildable_requests, stored_command
@@ -23,27 +24,32 @@ from dsgd.cli.train.resume import CHANGEABLE, refuse_other_settings
 from dsgd.cli.train.study import show as show_study
 from dsgd.cli.train.study import split_backend
 from dsgd.cli.train.sweep import show_table
-from dsgd.config import Config, ConfigError, load
-from dsgd.config.download import split_download
-from dsgd.config.plugins import unloaded_code
-from dsgd.config.program_parts import program_parts
-from dsgd.config.sweeps import file_name_of, key_of
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import Config, ConfigError, load
+from dsgd.config_parsing.download import split_download
+from dsgd.config_parsing.plugins import unloaded_code
+from dsgd.config_parsing.program_parts import program_parts
+from dsgd.config_parsing.sweeps import file_name_of, key_of
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.data.download import with_download
 from dsgd.errors import UserError
+from dsgd.learning_task.task import TASKS
+from dsgd.provenance.plugins import named
+from dsgd.provenance.stored_configs import completed
 from dsgd.recording.recorded import resume_command
 from dsgd.recording.stored.evidence import Evidence
 from dsgd.recording.stored.policy import require_files
+from dsgd.sam_equivalence.stored_answer import refuse_lacking_metrics
+from dsgd.settings.run_fields import read_task
 from dsgd.storage import host
 from dsgd.storage.later_settings import OF_SINGLE_RUNS
 from dsgd.storage.locks import refuse_busy
 from dsgd.storage.run_folder import unit_of
 from dsgd.storage.run_index import JOB, Request, read_job, refuse_reserved
-from dsgd.study.analysis.keys import Key
 from dsgd.study.discovery import find_study
-from dsgd.study.equivalence.stored_answer import refuse_lacking_metrics
-from dsgd.study.job_kinds import KINDS
-from dsgd.study.run_store import (
+from dsgd.sweeps.jobs import check_job, execute, kept_runs
+from dsgd.sweeps.recorded_rounds import RecordedRounds, require_entry
+from dsgd.sweeps.results.job_kinds import KINDS
+from dsgd.sweeps.results.run_store import (
     LENGTHS,
     RESULTS,
     StoredRun,
@@ -54,15 +60,9 @@ from dsgd.study.run_store import (
     read_store,
     with_all_keys,
 )
-from dsgd.study.sweeps.jobs import check_job, execute, kept_runs
-from dsgd.study.sweeps.recorded_rounds import RecordedRounds, require_entry
-from dsgd.study.sweeps.sweep import SweepJob, Swept
-from dsgd.study.sweeps.trainer import Execution
-from dsgd.study.sweeps.tuning_job import TuningJob
-from dsgd.training.provenance.plugins import named
-from dsgd.training.provenance.stored_configs import completed
-from dsgd.training.settings.run_fields import read_task
-from dsgd.training.task import TASKS
+from dsgd.sweeps.sweep import SweepJob, Swept
+from dsgd.sweeps.trainer import Execution
+from dsgd.sweeps.tuning_job import TuningJob
 
 
 @job_errors(refusals=())

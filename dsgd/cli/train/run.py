@@ -9,18 +9,20 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from dsgd.analysis.selections import selection_fields
 from dsgd.backends import BackendTraits
 from dsgd.backends.devices import gpus_of
+from dsgd.backends.preflight import check_backend, check_machine
 from dsgd.backends.processes import ProcessesBackend
 from dsgd.cli import output
 from dsgd.cli.info.doctor import warn_of_gpu, warn_of_torch
 from dsgd.cli.options import as_options
 from dsgd.cli.train.resume import config_of, finished
-from dsgd.config.checks import check_backend, check_machine
 from dsgd.data.changes import files_of
 from dsgd.declarations import declared
 from dsgd.diagnosis import diagnose_folder
 from dsgd.platforms import on_windows
+from dsgd.provenance.plugins import carried
 from dsgd.recording.recorded import Listeners, record, refuse_taken, resume_command, single_run_folder
 from dsgd.recording.resumed import resume
 from dsgd.recording.signals import status_of
@@ -28,14 +30,12 @@ from dsgd.recording.stored.policy import ANY_EXAMPLES, Purpose, require
 from dsgd.recording.tracking import check_trackers
 from dsgd.storage.mirror import mirror_of, storage_option
 from dsgd.storage.run_folder import LONGER, SUMMARY, has_longer, read_history, steps_of
-from dsgd.study.analysis.selections import selection_fields
-from dsgd.study.run_store import sweep_of
-from dsgd.training.provenance.plugins import carried
+from dsgd.sweeps.results.run_store import sweep_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dsgd.config import Config
+    from dsgd.config_parsing import Config
     from dsgd.recording.recorded import Outcome
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from dsgd.cli import output
 from dsgd.cli.train.jobs import execution_of, job_errors
 from dsgd.study.runner import StudyJob, find_study, study_folder
-from dsgd.study.sweeps.jobs import execute
+from dsgd.sweeps.jobs import execute
 
 
 @job_errors()

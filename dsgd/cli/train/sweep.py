@@ -17,6 +17,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from dsgd.analysis.keys import Key
+from dsgd.backends.preflight import check_model
+from dsgd.checks.graph_sizes import check_graph_sizes
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.results.sweep_tables import (
@@ -30,30 +33,27 @@ from dsgd.cli.results.sweep_tables import (
 )
 from dsgd.cli.train.dry_run import show_sweep
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
-from dsgd.config import BESIDE_RUN, ConfigError
-from dsgd.config.checks import check_model
-from dsgd.config.download import fixed_settings, refuse_swept_download
-from dsgd.config.sweeps import file_name_of, key_of, label_of
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import BESIDE_RUN, ConfigError
+from dsgd.config_parsing.download import fixed_settings, refuse_swept_download
+from dsgd.config_parsing.sweeps import file_name_of, key_of, label_of
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.errors import Problem, UnknownKey
 from dsgd.recording.recorded import warn_of_large_files
+from dsgd.settings.registry import name_of
 from dsgd.storage import host, run_folder
 from dsgd.storage.files import write_atomically
 from dsgd.storage.run_index import INDEX
-from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import LENGTHS, listed_runs, read_requests
-from dsgd.study.run_store import SWEEP as MARK
-from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.sweep import SweepJob, Swept
-from dsgd.training.settings.registry import name_of
-from dsgd.training.validation.graph_sizes import check_graph_sizes
+from dsgd.sweeps import StudyError
+from dsgd.sweeps.jobs import execute
+from dsgd.sweeps.results.run_store import LENGTHS, listed_runs, read_requests
+from dsgd.sweeps.results.run_store import SWEEP as MARK
+from dsgd.sweeps.sweep import SweepJob, Swept
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dsgd.config import Config
-    from dsgd.config.sweeps import Choice, Sweep
+    from dsgd.config_parsing import Config
+    from dsgd.config_parsing.sweeps import Choice, Sweep
 
 
 def default_folder(typed: TypedSettings, name: str) -> Path:

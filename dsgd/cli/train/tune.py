@@ -11,29 +11,30 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from dsgd.analysis.arms import is_seed
+from dsgd.analysis.keys import Key
 from dsgd.cli import output
 from dsgd.cli.plugins import config_file
 from dsgd.cli.results.next_commands import argument
 from dsgd.cli.train.dry_run import tell_cost, tell_missing_declarations
 from dsgd.cli.train.jobs import command_words, job_errors, typed_execution
 from dsgd.cli.train.sweep import Point, default_folder, points_of, sweep_command
-from dsgd.config import content_of
-from dsgd.config.sweeps import key_of, label_of
-from dsgd.config.typed_settings import TypedSettings
+from dsgd.config_parsing import content_of
+from dsgd.config_parsing.sweeps import key_of, label_of
+from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.errors import ConfigError, KnobError
+from dsgd.settings.parameters import without
 from dsgd.storage.files import write_atomically
 from dsgd.storage.mirror import storage_option
 from dsgd.storage.run_index import TUNING
 from dsgd.storage.safe_yaml import to_text
-from dsgd.study.analysis.arms import is_seed
-from dsgd.study.analysis.keys import Key
-from dsgd.study.run_store import refuse_foreign
-from dsgd.study.sweeps import StudyError
-from dsgd.study.sweeps.convex_runs import names_optimum
-from dsgd.study.sweeps.jobs import execute
-from dsgd.study.sweeps.search import Search, has_setting
-from dsgd.study.sweeps.tuning import RATES, Choice
-from dsgd.study.sweeps.tuning_job import (
+from dsgd.sweeps import StudyError
+from dsgd.sweeps.convex_runs import names_optimum
+from dsgd.sweeps.jobs import execute
+from dsgd.sweeps.results.run_store import refuse_foreign
+from dsgd.sweeps.search import Search, has_setting
+from dsgd.sweeps.tuning import RATES, Choice
+from dsgd.sweeps.tuning_job import (
     HELD_OUT,
     Scored,
     TuningJob,
@@ -45,7 +46,6 @@ from dsgd.study.sweeps.tuning_job import (
     trials_note,
 )
 from dsgd.training.run import Run
-from dsgd.training.settings.parameters import without
 
 
 @job_errors("validation", "maximize", "minimize", "widen", "search", refusals=(KnobError,))

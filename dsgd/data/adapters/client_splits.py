@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.clients import by_client, with_owner_names
-from dsgd.data.conversion.loaders import is_loader
-from dsgd.data.examples import DataSet
+from dsgd.data_arrays.conversion.loaders import is_loader
+from dsgd.data_arrays.examples import DataSet
 from dsgd.errors import KnobError
 from topologies.node_names import covers, positions
 

@@ -12,15 +12,15 @@ from dsgd.data.adapters.client_splits import ClientSplits
 from dsgd.data.adapters.frame_sources import doubts_of_transform, of_tables
 from dsgd.data.adapters.frames import image_doubts, opened
 from dsgd.data.adapters.torch_sources import of_torch
-from dsgd.data.columns import digest_of
-from dsgd.data.conversion.items import returned_by
-from dsgd.data.conversion.labels import Kind
-from dsgd.data.conversion.padding import TextSettings
-from dsgd.data.conversion.spellings import LetterCase
-from dsgd.data.conversion.whole_arrays import Pairs
-from dsgd.data.examples import DataSet
 from dsgd.data.lazy.choice import DRAWN_ANEW, doubts_of_reading_once
 from dsgd.data.lazy.data_set import Wishes, lazy_data_set
+from dsgd.data_arrays.columns import digest_of
+from dsgd.data_arrays.conversion.items import returned_by
+from dsgd.data_arrays.conversion.labels import Kind
+from dsgd.data_arrays.conversion.padding import TextSettings
+from dsgd.data_arrays.conversion.spellings import LetterCase
+from dsgd.data_arrays.conversion.whole_arrays import Pairs
+from dsgd.data_arrays.examples import DataSet
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import InputError, KnobError, bad_value
 

@@ -13,26 +13,26 @@ import numpy as np
 
 from dsgd.data.adapters import frames as tables
 from dsgd.data.adapters.torch_sources import STANDARDISE, doubts_of_ids, input_remedy, of_parts
-from dsgd.data.columns import NO_COLUMNS
-from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
-from dsgd.data.conversion.items import LABELS, Several, row_of
-from dsgd.data.conversion.labels import UNLABELLED, check_kind, kind_of, unlabelled
-from dsgd.data.conversion.loaders import is_stream
-from dsgd.data.conversion.origins import Origin, as_selection, naming_rows
-from dsgd.data.conversion.padding import NO_ID, TextSettings, padded_texts
-from dsgd.data.conversion.stacking import Read, read_examples
-from dsgd.data.conversion.text_labels import TextLabels, text_labels
-from dsgd.data.conversion.token_labels import with_next_tokens
-from dsgd.data.conversion.token_rows import TokenRows, token_rows
-from dsgd.data.conversion.validation_split import validated_on
-from dsgd.data.conversion.values import read_class, read_input
-from dsgd.data.encoding import Encoding, InputColumn
-from dsgd.data.examples import DataSet, Labels
 from dsgd.data.lazy.choice import doubts_of_reading_once
 from dsgd.data.lazy.data_set import Wishes, lazy_data_set
 from dsgd.data.lazy.parts import is_of_hugging_face
 from dsgd.data.overlap import Split, without_leak
+from dsgd.data_arrays.columns import NO_COLUMNS
+from dsgd.data_arrays.conversion.assembly import Remedies, assembled
+from dsgd.data_arrays.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data_arrays.conversion.items import LABELS, Several, row_of
+from dsgd.data_arrays.conversion.labels import UNLABELLED, check_kind, kind_of, unlabelled
+from dsgd.data_arrays.conversion.loaders import is_stream
+from dsgd.data_arrays.conversion.origins import Origin, as_selection, naming_rows
+from dsgd.data_arrays.conversion.padding import NO_ID, TextSettings, padded_texts
+from dsgd.data_arrays.conversion.stacking import Read, read_examples
+from dsgd.data_arrays.conversion.text_labels import TextLabels, text_labels
+from dsgd.data_arrays.conversion.token_labels import with_next_tokens
+from dsgd.data_arrays.conversion.token_rows import TokenRows, token_rows
+from dsgd.data_arrays.conversion.validation_split import validated_on
+from dsgd.data_arrays.conversion.values import read_class, read_input
+from dsgd.data_arrays.encoding import Encoding, InputColumn
+from dsgd.data_arrays.examples import DataSet, Labels
 from dsgd.ensemble.kernels.arguments import IDS, MASK
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, bad_value

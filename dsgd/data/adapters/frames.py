@@ -11,10 +11,10 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.data.columns import columns_of, is_value
-from dsgd.data.conversion.items import TOKENISE, is_words
-from dsgd.data.conversion.validation_split import VALIDATION
-from dsgd.data.examples import Examples
+from dsgd.data_arrays.columns import columns_of, is_value
+from dsgd.data_arrays.conversion.items import TOKENISE, is_words
+from dsgd.data_arrays.conversion.validation_split import VALIDATION
+from dsgd.data_arrays.examples import Examples
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import InputError
 

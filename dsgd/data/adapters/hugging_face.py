@@ -18,12 +18,12 @@ from dsgd.data.adapters.custom import from_hugging_face
 from dsgd.data.adapters.frame_sources import USUAL_X, USUAL_Y, with_test_rows
 from dsgd.data.adapters.hub import open_splits
 from dsgd.data.changes import Versions
-from dsgd.data.conversion.labels import Kind
-from dsgd.data.conversion.origins import naming_rows
-from dsgd.data.conversion.spellings import LetterCase
 from dsgd.data.download import Downloadable
-from dsgd.data.encoding import Scale
-from dsgd.data.examples import DataSet, Labels, Pixels
+from dsgd.data_arrays.conversion.labels import Kind
+from dsgd.data_arrays.conversion.origins import naming_rows
+from dsgd.data_arrays.conversion.spellings import LetterCase
+from dsgd.data_arrays.encoding import Scale
+from dsgd.data_arrays.examples import DataSet, Labels, Pixels
 from dsgd.declarations import FIRST_VALUE
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.errors import KnobError, bad_value

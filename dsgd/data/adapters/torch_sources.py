@@ -10,21 +10,21 @@ from typing import Any
 import numpy as np
 
 from dsgd.data.adapters.frames import is_table, with_columns
-from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
-from dsgd.data.conversion.class_numbers import common_numbers, with_class_names
-from dsgd.data.conversion.items import examples_in, items_of, shown
-from dsgd.data.conversion.labels import check_kind, kind_of
-from dsgd.data.conversion.loaders import keeps_order, without_idle_loader
-from dsgd.data.conversion.origins import Origin, with_origins
-from dsgd.data.conversion.padding import TextForm, TextSettings, padded_texts
-from dsgd.data.conversion.single_pass import one_draw_doubts
-from dsgd.data.conversion.stacking import Read, owned, read_examples
-from dsgd.data.conversion.token_labels import with_next_tokens
-from dsgd.data.conversion.token_rows import has_several_inputs, has_tokens, pad_id_of_collator, token_rows
-from dsgd.data.conversion.values import EXACT, check_ids
-from dsgd.data.conversion.whole_arrays import holds_arrays, read_arrays
-from dsgd.data.examples import DataSet
+from dsgd.data_arrays.conversion.assembly import Remedies, assembled
+from dsgd.data_arrays.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data_arrays.conversion.class_numbers import common_numbers, with_class_names
+from dsgd.data_arrays.conversion.items import examples_in, items_of, shown
+from dsgd.data_arrays.conversion.labels import check_kind, kind_of
+from dsgd.data_arrays.conversion.loaders import keeps_order, without_idle_loader
+from dsgd.data_arrays.conversion.origins import Origin, with_origins
+from dsgd.data_arrays.conversion.padding import TextForm, TextSettings, padded_texts
+from dsgd.data_arrays.conversion.single_pass import one_draw_doubts
+from dsgd.data_arrays.conversion.stacking import Read, owned, read_examples
+from dsgd.data_arrays.conversion.token_labels import with_next_tokens
+from dsgd.data_arrays.conversion.token_rows import has_several_inputs, has_tokens, pad_id_of_collator, token_rows
+from dsgd.data_arrays.conversion.values import EXACT, check_ids
+from dsgd.data_arrays.conversion.whole_arrays import holds_arrays, read_arrays
+from dsgd.data_arrays.examples import DataSet
 from dsgd.errors import InputError, bad_value
 
 STANDARDISE = "standardise those of train and test by the mean and deviation of train"

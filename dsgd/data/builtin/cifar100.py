@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Literal
 
 from dsgd.data.builtin.cifar_files import PIXELS, TRAIN, examples_of, found, read_batches
 from dsgd.data.download import Downloadable
-from dsgd.data.examples import DataSet, check_train_size
-from dsgd.data.representatives import SHUFFLED
+from dsgd.data_arrays.examples import DataSet, check_train_size
+from dsgd.data_arrays.representatives import SHUFFLED
 from dsgd.errors import bad_value
 
 if TYPE_CHECKING:

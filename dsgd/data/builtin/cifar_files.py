@@ -16,7 +16,7 @@ from dsgd.data.builtin.archives import ARCHIVES, Archive, fetch_archive, save_fi
 from dsgd.data.builtin.cifar_pickles import PIXELS as PIXELS
 from dsgd.data.builtin.cifar_pickles import pickled_records
 from dsgd.data.builtin.folders import REMEDY, data_files, data_folders
-from dsgd.data.examples import Examples, Pixels, standardised
+from dsgd.data_arrays.examples import Examples, Pixels, standardised
 from dsgd.errors import InputError
 from topologies.formats.files import version
 

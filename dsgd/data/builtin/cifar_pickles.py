@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.data.examples import Pixels
+from dsgd.data_arrays.examples import Pixels
 from dsgd.errors import InputError
 
 PIXELS = 3 * 32 * 32  # the red, green and blue planes

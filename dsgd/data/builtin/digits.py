@@ -14,8 +14,8 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.data.examples import DataSet, Examples, Labels, Pixels, check_train_size
-from dsgd.data.representatives import SHUFFLED
+from dsgd.data_arrays.examples import DataSet, Examples, Labels, Pixels, check_train_size
+from dsgd.data_arrays.representatives import SHUFFLED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value
 

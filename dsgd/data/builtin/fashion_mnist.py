@@ -11,8 +11,8 @@ from pathlib import Path
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
 from dsgd.data.download import Downloadable
-from dsgd.data.examples import DataSet, check_train_size
-from dsgd.data.representatives import SHUFFLED
+from dsgd.data_arrays.examples import DataSet, check_train_size
+from dsgd.data_arrays.representatives import SHUFFLED
 
 FILES = {
     "train-images-idx3-ubyte": "c59f468a2f672dc815687fe0f83887768d799fd8a3f3276145d20f83aa44d888",

@@ -11,8 +11,8 @@ from typing import Any, ClassVar, Self
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.data.examples import DataSet, Examples
-from dsgd.data.originals import SetAside
+from dsgd.data_arrays.examples import DataSet, Examples
+from dsgd.data_arrays.originals import SetAside
 from dsgd.errors import bad_value, check_least
 
 Numbers = npt.NDArray[np.float64]

@@ -17,7 +17,7 @@ import numpy as np
 
 from dsgd.data.builtin.archives import fetch_archive
 from dsgd.data.builtin.folders import REMEDY, data_files
-from dsgd.data.examples import DataSet, Examples, standardised
+from dsgd.data_arrays.examples import DataSet, Examples, standardised
 from dsgd.errors import InputError
 
 TRAIN = 60_000

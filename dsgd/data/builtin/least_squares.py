@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Literal, Self
 import numpy as np
 
 from dsgd.data.builtin.generated import MOST_NUMBERS, Generated, Numbers, check_parameters, digest_of, examples_of
-from dsgd.data.examples import DataSet
+from dsgd.data_arrays.examples import DataSet
 from dsgd.ensemble.kernels.criteria import HALF_SQUARED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least

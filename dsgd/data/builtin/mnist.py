@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from dsgd.data.builtin.folders import data_folders
 from dsgd.data.builtin.idx_images import TRAIN, IdxImages
 from dsgd.data.download import Downloadable
-from dsgd.data.examples import DataSet, check_train_size
+from dsgd.data_arrays.examples import DataSet, check_train_size
 
 FILES = {
     "train-images-idx3-ubyte": "ba891046e6505d7aadcbbe25680a0738ad16aec93bde7f9b65e87a2fc25776db",

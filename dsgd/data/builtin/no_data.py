@@ -8,8 +8,8 @@ from functools import cache
 
 import numpy as np
 
-from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import SHUFFLED
+from dsgd.data_arrays.examples import DataSet, Examples
+from dsgd.data_arrays.representatives import SHUFFLED
 
 
 @dataclass(frozen=True)

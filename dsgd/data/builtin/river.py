@@ -15,8 +15,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import Order
+from dsgd.data_arrays.examples import DataSet, Examples
+from dsgd.data_arrays.representatives import Order
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least
 

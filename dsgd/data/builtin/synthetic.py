@@ -12,7 +12,7 @@ from typing import Literal
 import numpy as np
 
 from dsgd.data.builtin.generated import MOST_NUMBERS, Generated, check_parameters, digest_of, examples_of
-from dsgd.data.examples import DataSet, Examples
+from dsgd.data_arrays.examples import DataSet, Examples
 from dsgd.ensemble.kernels.criteria import HALF_SQUARED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value, check_least

@@ -25,8 +25,8 @@ import numpy.typing as npt
 from dsgd.data.builtin.text_files import read_windows
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, dtype_name
 from dsgd.data.changes import versions_of
-from dsgd.data.examples import DataSet, Examples
-from dsgd.data.representatives import Order, layers_of
+from dsgd.data_arrays.examples import DataSet, Examples
+from dsgd.data_arrays.representatives import Order, layers_of
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 

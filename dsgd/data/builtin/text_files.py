@@ -17,11 +17,11 @@ import numpy as np
 
 from dsgd.data.builtin.token_files import TOKEN_ENDINGS, Integers, open_tokens
 from dsgd.data.changes import HashedFile, Versions
-from dsgd.data.columns import Array
-from dsgd.data.conversion.values import EXACT
-from dsgd.data.described import Description
-from dsgd.data.encoding import Encoding
-from dsgd.data.examples import DataSet, Examples
+from dsgd.data_arrays.columns import Array
+from dsgd.data_arrays.conversion.values import EXACT
+from dsgd.data_arrays.described import Description
+from dsgd.data_arrays.encoding import Encoding
+from dsgd.data_arrays.examples import DataSet, Examples
 from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import KnobError, bad_value
 from topologies.formats.files import version

@@ -11,8 +11,8 @@ from functools import lru_cache
 
 import numpy as np
 
-from dsgd.data.examples import DataSet, Examples, Inputs
-from dsgd.data.representatives import SHUFFLED
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs
+from dsgd.data_arrays.representatives import SHUFFLED
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from dsgd.data.examples import Inputs
+from dsgd.data_arrays.examples import Inputs
 
 Drifted = Callable[[Inputs, float, np.random.Generator], Inputs]
 

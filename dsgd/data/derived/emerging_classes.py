@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from dsgd.data.derived.source_rows import numbered
-from dsgd.data.examples import DataSet, DataSource, InputTraits
+from dsgd.data_arrays.examples import DataSet, DataSource, InputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value

@@ -14,13 +14,13 @@ import numpy as np
 import numpy.typing as npt
 
 from dsgd.data.derived.source_rows import numbered
-from dsgd.data.examples import DataSet, DataSource
-from dsgd.data.representatives import Order, order_of
+from dsgd.data_arrays.examples import DataSet, DataSource
+from dsgd.data_arrays.representatives import Order, order_of
 from dsgd.ensemble.rng import generator
 from dsgd.errors import KnobError, bad_value
 
 if TYPE_CHECKING:
-    from dsgd.data.examples import Labels
+    from dsgd.data_arrays.examples import Labels
 
 Indices = npt.NDArray[np.int64]
 

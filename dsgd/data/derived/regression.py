@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from dsgd.data.builtin.digits import Digits
-from dsgd.data.encoding import Scale
-from dsgd.data.examples import DataSet, DataSource, InputTraits
+from dsgd.data_arrays.encoding import Scale
+from dsgd.data_arrays.examples import DataSet, DataSource, InputTraits
 from dsgd.declarations import declared
 from dsgd.errors import KnobError, bad_value
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from dsgd.data.examples import DataSet, DataSource, Examples, Labels
 from dsgd.data.files.table_examples import Rows
+from dsgd.data_arrays.examples import DataSet, DataSource, Examples, Labels
 from dsgd.ensemble.rng import generator
 
 

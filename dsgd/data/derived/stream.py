@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from dsgd.data.derived.drift import DRIFTS
-from dsgd.data.examples import Examples, Inputs
+from dsgd.data_arrays.examples import Examples, Inputs
 from dsgd.ensemble.rng import generator
 from dsgd.errors import bad_value
 

@@ -6,12 +6,12 @@ from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from numbers import Integral
 
-from dsgd.data.conversion.common_length import widened
-from dsgd.data.conversion.validation_split import validated_on
 from dsgd.data.derived.held_out import HeldOut, HeldOutRows, ValidationSplit, changing_splits, with_split_rule
-from dsgd.data.examples import DataSet, DataSource
 from dsgd.data.files.table_examples import Rows
-from dsgd.data.representatives import Order, in_blocks, order_of, representatives
+from dsgd.data_arrays.conversion.common_length import widened
+from dsgd.data_arrays.conversion.validation_split import validated_on
+from dsgd.data_arrays.examples import DataSet, DataSource
+from dsgd.data_arrays.representatives import Order, in_blocks, order_of, representatives
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import bad_value, check_least
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 
 from dsgd.data.changes import file_and_member
-from dsgd.data.conversion.labels import Array
+from dsgd.data_arrays.conversion.labels import Array
 from dsgd.ensemble.resources import host_memory
 from dsgd.errors import KnobError, bad_value
 

@@ -12,13 +12,13 @@ from typing import Any, ClassVar, cast
 import numpy as np
 
 from dsgd.data.changes import HashedFile, Versions, file_and_member, hashed, versions_of
-from dsgd.data.conversion.assembly import LOOKED_AT, Remedies, assembled
-from dsgd.data.conversion.labels import Array, Kind, check_kind
-from dsgd.data.conversion.token_labels import with_next_tokens
-from dsgd.data.conversion.values import as_images, check_ids
-from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.files.array_files import check_room, opened
 from dsgd.data.partition import Indices
+from dsgd.data_arrays.conversion.assembly import LOOKED_AT, Remedies, assembled
+from dsgd.data_arrays.conversion.labels import Array, Kind, check_kind
+from dsgd.data_arrays.conversion.token_labels import with_next_tokens
+from dsgd.data_arrays.conversion.values import as_images, check_ids
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs
 from dsgd.errors import InputError, KnobError
 
 FILES = ("x", "y", "test_x", "test_y")

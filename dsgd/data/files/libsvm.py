@@ -20,14 +20,14 @@ from typing import IO, Any, Literal, cast
 import numpy as np
 
 from dsgd.data.changes import Versions, versions_of
-from dsgd.data.conversion.assembly import Remedies, assembled, with_float64_inputs
-from dsgd.data.conversion.labels import Array, kind_of
-from dsgd.data.conversion.scales import scale_of, standardised_labels
-from dsgd.data.conversion.values import LARGEST
-from dsgd.data.encoding import Encoding, Scale
-from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.files.table_examples import Rows
 from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
+from dsgd.data_arrays.conversion.assembly import Remedies, assembled, with_float64_inputs
+from dsgd.data_arrays.conversion.labels import Array, kind_of
+from dsgd.data_arrays.conversion.scales import scale_of, standardised_labels
+from dsgd.data_arrays.conversion.values import LARGEST
+from dsgd.data_arrays.encoding import Encoding, Scale
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs
 from dsgd.ensemble.resources import host_memory
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value

@@ -9,9 +9,6 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Literal, get_args, get_type_hints
 
-from dsgd.data.conversion.assembly import with_float64_inputs
-from dsgd.data.conversion.spellings import LetterCase
-from dsgd.data.examples import DataSet
 from dsgd.data.files.table_advice import (
     Need,
     Unreadable,
@@ -24,7 +21,10 @@ from dsgd.data.files.table_advice import (
 from dsgd.data.files.table_columns import FEW_VALUES, text_above_numbers
 from dsgd.data.files.table_examples import examples_of
 from dsgd.data.files.table_files import Cells, Header, read_cells
-from dsgd.data.representatives import Order
+from dsgd.data_arrays.conversion.assembly import with_float64_inputs
+from dsgd.data_arrays.conversion.spellings import LetterCase
+from dsgd.data_arrays.examples import DataSet
+from dsgd.data_arrays.representatives import Order
 from dsgd.declarations import FIRST_VALUE
 from dsgd.errors import InputError, bad_value, check_least, check_most
 from topologies.formats.files import version

@@ -14,11 +14,11 @@ from typing import Literal
 
 import numpy as np
 
-from dsgd.data.conversion.labels import Array
-from dsgd.data.conversion.spellings import LetterCase, spellings_of
-from dsgd.data.conversion.values import LARGEST, MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, spelling_need
 from dsgd.data.files.table_files import Cells, number
+from dsgd.data_arrays.conversion.labels import Array
+from dsgd.data_arrays.conversion.spellings import LetterCase, spellings_of
+from dsgd.data_arrays.conversion.values import LARGEST, MISSING
 from dsgd.errors import InputError
 
 # auto: numbers if most cells look so. classes: categories, in the order of their numbers if all are numbers.

@@ -9,14 +9,6 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 import numpy as np
 
-from dsgd.data.columns import NO_COLUMNS, Columns
-from dsgd.data.conversion.assembly import assembled
-from dsgd.data.conversion.labels import Array, kind_of
-from dsgd.data.conversion.scales import large_labels, scale_of, standardised_labels
-from dsgd.data.conversion.spellings import LetterCase
-from dsgd.data.described import Column
-from dsgd.data.encoding import Encoding, InputColumn, Scale, TableLayout
-from dsgd.data.examples import DataSet, Examples, Inputs, Labels
 from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_columns import (
     FEW_VALUES,
@@ -32,6 +24,14 @@ from dsgd.data.files.table_columns import (
 from dsgd.data.files.table_files import ROW_NUMBERS, Cells, FileColumns
 from dsgd.data.overlap import Split, last_rows, neighbours, reach_in
 from dsgd.data.partition import IndexLists, ListedRows
+from dsgd.data_arrays.columns import NO_COLUMNS, Columns
+from dsgd.data_arrays.conversion.assembly import assembled
+from dsgd.data_arrays.conversion.labels import Array, kind_of
+from dsgd.data_arrays.conversion.scales import large_labels, scale_of, standardised_labels
+from dsgd.data_arrays.conversion.spellings import LetterCase
+from dsgd.data_arrays.described import Column
+from dsgd.data_arrays.encoding import Encoding, InputColumn, Scale, TableLayout
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs, Labels
 from dsgd.ensemble.rng import generator
 from dsgd.errors import InputError, KnobError, bad_value
 

@@ -18,11 +18,11 @@ from typing import Any, Literal
 
 import numpy as np
 
-from dsgd.data.columns import Array, Columns
-from dsgd.data.conversion.spellings import LetterCase, Spellings, spellings_of
-from dsgd.data.conversion.values import MISSING
 from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_title import NUMERIC, Title, fits, is_sparse, title_of, width_of
+from dsgd.data_arrays.columns import Array, Columns
+from dsgd.data_arrays.conversion.spellings import LetterCase, Spellings, spellings_of
+from dsgd.data_arrays.conversion.values import MISSING
 from dsgd.errors import InputError, MissingFile
 from topologies.formats.files import version
 from topologies.formats.tables import SAMPLE, rows_of

@@ -10,13 +10,13 @@ from typing import Any
 
 import numpy as np
 
-from dsgd.data.columns import Array, is_value, plain_value
-from dsgd.data.conversion.spellings import LetterCase, plain_spelling
-from dsgd.data.conversion.values import MISSING
-from dsgd.data.encoding import Encoding, InputColumn, TableLayout
 from dsgd.data.files.table_advice import Need, Unreadable, listed
 from dsgd.data.files.table_columns import ABSENT, NEARLY_A_NUMBER, WRITTEN, Values, cell_at, read_column, with_points
 from dsgd.data.files.table_files import SEPARATORS, Cells, number, read_cells
+from dsgd.data_arrays.columns import Array, is_value, plain_value
+from dsgd.data_arrays.conversion.spellings import LetterCase, plain_spelling
+from dsgd.data_arrays.conversion.values import MISSING
+from dsgd.data_arrays.encoding import Encoding, InputColumn, TableLayout
 from dsgd.errors import InputError, bad_value
 from topologies.formats.named_edges import LETTER_CASES
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
-from dsgd.data.conversion.values import MISSING
+from dsgd.data_arrays.conversion.values import MISSING
 
 Row = Sequence[str]
 NUMERIC = re.compile(r"[-+−]?[.,]?\d[\d.,eE+-]*")

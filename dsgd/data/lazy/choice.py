@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from copy import deepcopy
 from typing import Any
 
-from dsgd.data.conversion.loaders import changed_loader, is_indexed, is_loader, without_idle_loader
-from dsgd.data.conversion.single_pass import draws_of_indexed, draws_of_loader, one_draw_doubts
-from dsgd.data.conversion.whole_arrays import holds_arrays
 from dsgd.data.lazy.parts import shallow_copy
+from dsgd.data_arrays.conversion.loaders import changed_loader, is_indexed, is_loader, without_idle_loader
+from dsgd.data_arrays.conversion.single_pass import draws_of_indexed, draws_of_loader, one_draw_doubts
+from dsgd.data_arrays.conversion.whole_arrays import holds_arrays
 from dsgd.errors import ignoring_errors
 
 DRAWN_ANEW = "drawn anew in every step"  # the note of data that are read lazily because two reads differ

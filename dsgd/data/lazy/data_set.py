@@ -12,22 +12,22 @@ from typing import Any, cast
 
 import numpy as np
 
-from dsgd.data.columns import Columns, columns_of
-from dsgd.data.conversion.assembly import Remedies, assembled
-from dsgd.data.conversion.class_labels import declared_classes, with_compared_names
-from dsgd.data.conversion.class_numbers import common_numbers, with_class_names
-from dsgd.data.conversion.items import LABELS, row_of, shown
-from dsgd.data.conversion.labels import Array, Kind, check_kind, kind_of
-from dsgd.data.conversion.loaders import is_dataset
-from dsgd.data.conversion.origins import Origin, with_origins
-from dsgd.data.conversion.token_labels import shifted_left, with_next_tokens
-from dsgd.data.conversion.values import check_ids
-from dsgd.data.examples import DataSet, Examples, Inputs
 from dsgd.data.lazy.digest import check_files_unchanged, read_data
 from dsgd.data.lazy.parts import DEEPEST, Part, is_of_hugging_face, part_of
 from dsgd.data.lazy.reader import Reader, Request
 from dsgd.data.lazy.rows import LazyRows, Source, measured
 from dsgd.data.lazy.workers import Workers
+from dsgd.data_arrays.columns import Columns, columns_of
+from dsgd.data_arrays.conversion.assembly import Remedies, assembled
+from dsgd.data_arrays.conversion.class_labels import declared_classes, with_compared_names
+from dsgd.data_arrays.conversion.class_numbers import common_numbers, with_class_names
+from dsgd.data_arrays.conversion.items import LABELS, row_of, shown
+from dsgd.data_arrays.conversion.labels import Array, Kind, check_kind, kind_of
+from dsgd.data_arrays.conversion.loaders import is_dataset
+from dsgd.data_arrays.conversion.origins import Origin, with_origins
+from dsgd.data_arrays.conversion.token_labels import shifted_left, with_next_tokens
+from dsgd.data_arrays.conversion.values import check_ids
+from dsgd.data_arrays.examples import DataSet, Examples, Inputs
 from dsgd.ensemble.kernels.criteria import BINARY
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.rng import generator

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data.conversion.loaders import index_batches, is_dataset, is_indexed, is_loader
-from dsgd.data.conversion.single_pass import MOST_EPOCHS
-from dsgd.data.conversion.whole_arrays import Pairs
+from dsgd.data_arrays.conversion.loaders import index_batches, is_dataset, is_indexed, is_loader
+from dsgd.data_arrays.conversion.single_pass import MOST_EPOCHS
+from dsgd.data_arrays.conversion.whole_arrays import Pairs
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.errors import InputError
 

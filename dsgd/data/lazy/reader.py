@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
-from dsgd.data.conversion.items import LABELS, Several, is_words, pair, row_of, shown
-from dsgd.data.conversion.labels import Array, label_array
-from dsgd.data.conversion.loaders import unbatched
 from dsgd.data.lazy.parts import Part, shallow_copy
+from dsgd.data_arrays.conversion.items import LABELS, Several, is_words, pair, row_of, shown
+from dsgd.data_arrays.conversion.labels import Array, label_array
+from dsgd.data_arrays.conversion.loaders import unbatched
 from dsgd.ensemble.kernels.arguments import Argument
 from dsgd.ensemble.kernels.draws import own_draws
 from dsgd.ensemble.rng import stream_key

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
-from dsgd.data.conversion.labels import Array
-from dsgd.data.examples import Inputs
 from dsgd.data.lazy.reader import Read, Reader, Request
 from dsgd.data.lazy.workers import Workers
+from dsgd.data_arrays.conversion.labels import Array
+from dsgd.data_arrays.examples import Inputs
 from dsgd.ensemble.resources import host_memory
 from dsgd.errors import InputError
 

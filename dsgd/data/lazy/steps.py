@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dsgd.data.conversion.labels import Array, converted
-from dsgd.data.conversion.token_labels import shifted_left
 from dsgd.data.lazy.reader import Read, Request
 from dsgd.data.lazy.rows import LazyRows
 from dsgd.data.lazy.workers import Workers
 from dsgd.data.sampling import PoissonSampler, Sampler
+from dsgd.data_arrays.conversion.labels import Array, converted
+from dsgd.data_arrays.conversion.token_labels import shifted_left
 from dsgd.ensemble.rng import stream_key
 from dsgd.errors import InputError, KnobError
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from dsgd.data.representatives import in_blocks, seeded_sample
+from dsgd.data_arrays.representatives import in_blocks, seeded_sample
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.batched_network import DETERMINISTIC
 from dsgd.ensemble.kernels.derivatives import Computed, differentiable

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dsgd.data.representatives import Labels, seeded_sample
+from dsgd.data_arrays.representatives import Labels, seeded_sample
 from dsgd.metrics.metric import Split
 
 if TYPE_CHECKING:

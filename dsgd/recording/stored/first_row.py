@@ -11,18 +11,18 @@ from dsgd.backends.local import LocalBackend
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.introspection.calls import once_per_call
 from dsgd.metrics import Values
+from dsgd.provenance.fingerprint import digest_of
+from dsgd.provenance.own_parts import OwnPart, own_parts
 from dsgd.quantities import sample_of
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import ROUNDING
 from dsgd.recording.stored import migrations
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.settings.task_defaults import text_file_of
 from dsgd.storage.run_folder import read_history
 from dsgd.storage.run_state import RESULTS, state_of
-from dsgd.training.engine.observers import ObserverTraits
-from dsgd.training.provenance.fingerprint import digest_of
-from dsgd.training.provenance.own_parts import OwnPart, own_parts
+from dsgd.training.observers import ObserverTraits
 from dsgd.training.run import Run
-from dsgd.training.settings.task_defaults import text_file_of
 
 EVALUATED = ("loss", "metrics", "task.partition", "pretraining")  # a model has a trial, and data have a hash
 NEGLIGIBLE = 1e-7  # as is the distance of equal replicas

@@ -14,16 +14,16 @@ from typing import Any
 
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import UserError
+from dsgd.provenance.own_parts import described
+from dsgd.provenance.stored_configs import DEFAULT_RATE, changed_defaults, completed
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.settings.dotted_keys import with_value
+from dsgd.settings.named_settings import named_in
+from dsgd.settings.optimizer_rate import follows_optimizer
+from dsgd.settings.run_fields import LISTS
+from dsgd.settings.task_defaults import task_defaults
 from dsgd.storage.first_defaults import FIRST_DEFAULTS, FIRST_SETTINGS
-from dsgd.training.provenance.own_parts import described
-from dsgd.training.provenance.stored_configs import DEFAULT_RATE, changed_defaults, completed
 from dsgd.training.run import Run, derive
-from dsgd.training.settings.dotted_keys import with_value
-from dsgd.training.settings.named_settings import named_in
-from dsgd.training.settings.optimizer_rate import follows_optimizer
-from dsgd.training.settings.run_fields import LISTS
-from dsgd.training.settings.task_defaults import task_defaults
 
 Settings = Mapping[str, Any]
 Keys = tuple[Any, ...]  # the way to a value in a configuration: names, and positions in lists

@@ -7,7 +7,7 @@ from typing import Any
 
 from dsgd.errors import ConfigError
 from dsgd.recording.stored.evidence import Evidence
-from dsgd.training.settings.registry import KINDS, OURS
+from dsgd.settings.registry import KINDS, OURS
 
 
 def namesakes(evidence: Evidence, supplied: Collection[str] = ()) -> dict[str, str]:

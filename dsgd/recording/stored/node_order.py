@@ -10,12 +10,12 @@ from typing import Any
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.introspection.versions import release_numbers
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.settings.changed_topology import topology_mapping
+from dsgd.settings.named_network import network_files, read_network
+from dsgd.settings.named_topology import read_topology
+from dsgd.settings.old_order import with_old_clients, with_old_graph
+from dsgd.settings.problems import REFUSALS
 from dsgd.training.run import Run
-from dsgd.training.settings.changed_topology import topology_mapping
-from dsgd.training.settings.named_network import network_files, read_network
-from dsgd.training.settings.named_topology import read_topology
-from dsgd.training.settings.old_order import with_old_clients, with_old_graph
-from dsgd.training.settings.problems import REFUSALS
 from topologies import Explicit, Schedule
 from topologies.custom_graph import CustomGraph
 from topologies.networks import Custom

@@ -15,15 +15,15 @@ from typing import Any
 from dsgd.data.adapters.custom import Own as OwnData
 from dsgd.errors import ConfigError, Problem, UserError
 from dsgd.introspection.signatures import signature
+from dsgd.learning_task.task import TASKS, Task
 from dsgd.models.own import BESIDE, own_model
 from dsgd.models.own import Own as OwnModel
-from dsgd.training.provenance import plugins
-from dsgd.training.provenance.plain_code import create_loss, load_data, model_factory, object_in
-from dsgd.training.settings.parts import built
-from dsgd.training.settings.run_fields import read_task
-from dsgd.training.settings.user_arguments import BoundModel
-from dsgd.training.settings.user_objects import is_data_function, object_name, task_of, with_user_objects
-from dsgd.training.task import TASKS, Task
+from dsgd.provenance import plugins
+from dsgd.provenance.plain_code import create_loss, load_data, model_factory, object_in
+from dsgd.settings.parts import built
+from dsgd.settings.run_fields import read_task
+from dsgd.settings.user_arguments import BoundModel
+from dsgd.settings.user_objects import is_data_function, object_name, task_of, with_user_objects
 
 
 class OtherExamples(Problem):

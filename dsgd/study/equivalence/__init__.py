@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 from dsgd._imports import lazy
 
 if TYPE_CHECKING:
-    from dsgd.study.equivalence.findings import Arm as Arm
-    from dsgd.study.equivalence.found import Found as Found
-    from dsgd.study.equivalence.measure import equivalence as equivalence
+    from dsgd.sam_equivalence.findings import Arm as Arm
+    from dsgd.sam_equivalence.found import Found as Found
+    from dsgd.sam_equivalence.measure import equivalence as equivalence
 
 
 __getattr__ = lazy(__name__)

@@ -4,9 +4,9 @@
 on a few examples. `footprint` scales both to the run's size. `room` compares the result with a device.
 """
 
+from dsgd.checks.weightless import layout_of
 from dsgd.training.memory.footprint import footprint_of, needed
 from dsgd.training.memory.room import Room, fits_gpu, given_memory
-from dsgd.training.validation.weightless import layout_of
 
 __all__ = [
     "Room",

@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dsgd.checks.constraints.baseline import uses_baseline
+from dsgd.checks.module_check import proposed_for
+from dsgd.checks.weightless import weightless
 from dsgd.data import DataSet, Iid
-from dsgd.data.examples import InputTraits
 from dsgd.data.lazy.rows import KEPT_BYTES
+from dsgd.data_arrays.examples import InputTraits
 from dsgd.declarations import declared
 from dsgd.ensemble.heap import LEAST_MAPPED, WORTH_MAPPING
 from dsgd.ensemble.kernels import Network
@@ -28,16 +31,13 @@ from dsgd.errors import ignoring_errors
 from dsgd.gossip.links.links import loses_one_way
 from dsgd.gossip.links.one_way import Places
 from dsgd.metrics import Explained, StabilityEdge
-from dsgd.training.clock.dry_run import ledger_for
-from dsgd.training.clock.event_clock import events_of
-from dsgd.training.constraints.baseline import uses_baseline
+from dsgd.settings.spec import is_baseline
+from dsgd.stepping.clock.dry_run import ledger_for
+from dsgd.stepping.clock.event_clock import events_of
 from dsgd.training.memory.miniature import Course, Stage, course_of
 from dsgd.training.memory.passes import Passes, passes_of
 from dsgd.training.memory.stand_ins import Work, untried
 from dsgd.training.run import FULL, Run
-from dsgd.training.spec import is_baseline
-from dsgd.training.validation.module_check import proposed_for
-from dsgd.training.validation.weightless import weightless
 from topologies.broadcasts import Broadcasts
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from dsgd.gossip.distributed.communicator import Wait
 from dsgd.gossip.distributed.messages import Message
 from dsgd.metrics import Metric, Snapshot
 from dsgd.metrics.peers import Peers, by_workers
-from dsgd.training.engine.evaluation.measuring import own_snapshot, whole_snapshot
-from dsgd.training.engine.simulation import Simulation
+from dsgd.training.evaluation.measuring import own_snapshot, whole_snapshot
 from dsgd.training.run import Run
+from dsgd.training.simulation import Simulation
 from topologies import Mean, blocks
 from topologies.schedules import gossips
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dsgd.algorithms.traits import is_built_in
+from dsgd.checks.weightless import layout_of, weightless
 from dsgd.ensemble.allocator import forget_freed
 from dsgd.ensemble.params import Layout
 from dsgd.ensemble.resources import free_swap, host_memory, unused_heap
@@ -21,7 +22,6 @@ from dsgd.metrics import Explained, StabilityEdge
 from dsgd.metrics.accuracy import EXAMPLES_AT_ONCE, ROWS_AT_ONCE
 from dsgd.training.memory.footprint import Footprint, data_bytes, footprint_of, mini_batch_numbers, waiting_bytes
 from dsgd.training.run import FULL, Run
-from dsgd.training.validation.weightless import layout_of, weightless
 from topologies import Mean
 
 if TYPE_CHECKING:

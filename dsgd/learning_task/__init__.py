@@ -1,0 +1,1 @@
+"""What a run learns from: its task and mini-batches, its loss, and its initial weights."""

@@ -1,0 +1,1 @@
+"""Optimizers and learning rate schedules, built in or taken from `torch.optim`."""

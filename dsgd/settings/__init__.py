@@ -1,0 +1,1 @@
+"""Declare a run's settings (`spec.py`), and turn names, numbers and mappings into its components."""

@@ -1,1 +1,0 @@
-"""Load, select, compare, plot and tabulate the measurements of many runs."""

@@ -1,0 +1,1 @@
+"""Find the runs in a folder, and load them as `Results`."""

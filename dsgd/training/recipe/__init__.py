@@ -1,1 +1,0 @@
-"""The recipe of a run: optimizers, learning rates, losses and pre-training."""

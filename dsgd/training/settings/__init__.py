@@ -1,1 +1,0 @@
-"""Turn names, numbers and mappings into the parts of a run, and check how they combine."""

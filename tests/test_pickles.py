@@ -16,6 +16,45 @@ from dsgd.study import Key
 
 ROOT = Path(__file__).parents[1]
 FROZEN = sorted((ROOT / "tests" / "released").glob("*/folders/runs.pickle"))
+CLASSES_OF_0_7 = {
+    "dsgd.data.columns": "Columns",
+    "dsgd.data.described": "Column Description",
+    "dsgd.data.encoding": "Encoding InputColumn Scale TableLayout",
+    "dsgd.data.examples": "DataSet Examples",
+    "dsgd.data.originals": "Original SetAside",
+    "dsgd.study.analysis.by_name": "ResultsByName",
+    "dsgd.study.analysis.keys": "Key",
+    "dsgd.study.analysis.measured": "Measured",
+    "dsgd.study.analysis.names": "Name Named",
+    "dsgd.study.analysis.results": "Results",
+    "dsgd.study.analysis.to_target": "Arrivals",
+    "dsgd.study.equivalence.findings": "Arm",
+    "dsgd.study.equivalence.found": "Found",
+    "dsgd.study.sweeps.search": "Search",
+    "dsgd.study.sweeps.tuned": "Tried Tuned",
+    "dsgd.study.sweeps.tuning": "Choice",
+    "dsgd.training.clock.gradient_counts": "GradientCounts",
+    "dsgd.training.clock.stopwatch": "Timeline",
+    "dsgd.training.engine.results.nodes": "Nodes",
+    "dsgd.training.engine.results.result": "Result",
+    "dsgd.training.modifiers.privacy": "_OneGradient",
+    "dsgd.training.recipe.batch_loss": "BatchLoss",
+    "dsgd.training.recipe.learning_rates": "Constant Cosine Multistep Warmup",
+    "dsgd.training.recipe.losses": "OfTask TorchLoss",
+    "dsgd.training.recipe.lr_scaling": "LrScaling ScaledSchedule",
+    "dsgd.training.recipe.optimizers": "AdamW Sgd",
+    "dsgd.training.recipe.pretraining": "Saved Scratch",
+    "dsgd.training.recipe.torch_optim": "OwnOptimizer TorchOptimizer",
+    "dsgd.training.recipe.torch_scheduler": "OwnScheduler _PerEpoch",
+    "dsgd.training.run": "Run",
+    "dsgd.training.settings.early_stopping": "EarlyStopping",
+    "dsgd.training.settings.length": "Epoch",
+    "dsgd.training.settings.rounds": "Rounds _Held",
+    "dsgd.training.settings.shard_weights": "_ShardSizes",
+    "dsgd.training.settings.twins": "OwnSpread Rotated",
+    "dsgd.training.settings.user_arguments": "BoundData BoundModel",
+    "dsgd.training.task": "Task",
+}
 
 
 def test_each_path_of_the_table_imports_the_module_that_has_its_classes():
@@ -23,9 +62,20 @@ def test_each_path_of_the_table_imports_the_module_that_has_its_classes():
     assert len(MOVED) <= 85
 
 
-def test_a_module_that_no_pickle_names_has_one_path():
+@pytest.mark.parametrize(
+    "module", ["dsgd.trees", "dsgd.config", "dsgd.training.recipe.spare", "dsgd.study.sweeps.jobs"]
+)
+def test_a_module_that_no_pickle_names_has_one_path(module):
     with pytest.raises(ModuleNotFoundError):
-        import_module("dsgd.trees")
+        import_module(module)
+
+
+@pytest.mark.parametrize("module", CLASSES_OF_0_7)
+def test_the_classes_in_results_sweeps_tunings_and_equivalences_of_0_7_are_found(module):
+    for name in CLASSES_OF_0_7[module].split():
+        found = pickle.loads(f"c{module}\n{name}\n.".encode())
+        assert found is getattr(import_module(found.__module__), name)
+        assert found.__module__ not in MOVED  # it was not loaded a second time, under its old path
 
 
 @pytest.mark.parametrize("file", FROZEN, ids=lambda file: file.parents[1].name)

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+import dsgd.study.equivalence  # noqa: F401  # an attribute, as the manual writes it
 from dsgd._imports import lazy
 
 if TYPE_CHECKING:

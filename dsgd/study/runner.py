@@ -190,7 +190,7 @@ class StudyJob:
         changes: Mapping[str, Any] | None = None,
     ) -> StudyJob:
         """Return the job of a changed preset. Without `changes`, they are read from the words."""
-        from dsgd import config_parsing as config
+        from dsgd import config_parsing
         from dsgd.config_parsing.download import split_study_download
         from dsgd.data.download import may_download, with_download
         from dsgd.settings.parameters import with_preset_components
@@ -198,7 +198,7 @@ class StudyJob:
         preset, settings = settings_of(study, preset, seed)
         download, words = split_study_download(settings, words)
         if changes is None:
-            changes = config.changes(settings, words)
+            changes = config_parsing.changes(settings, words)
         changes = with_preset_components(settings, changes)
         known = [field.name for field in fields(settings)]
         if unknown := [name for name in changes if name not in known]:

@@ -3,6 +3,8 @@
 import ast
 import pkgutil
 import re
+import subprocess
+import sys
 from importlib import import_module
 
 import pytest
@@ -87,6 +89,12 @@ def test_the_manual_teaches_only_names_that_the_reference_shows_or_a_package_exp
             taught.update(f"{module}.{name}" for name in names.split(", "))
     assert "dsgd.train" in taught
     assert taught - shown - TAUGHT_IN_MODULES == set()
+
+
+@pytest.mark.slow
+def test_the_results_of_an_equivalence_are_attributes_of_dsgd():
+    code = "import dsgd; print(dsgd.study.equivalence.Found.__name__, dsgd.study.equivalence.Arm.__name__)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == ["Found", "Arm"]
 
 
 def test_every_export_exists_and_hides_no_module():

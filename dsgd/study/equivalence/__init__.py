@@ -1,4 +1,4 @@
-"""Measure on any run how much of D-SGD average-direction SAM explains, and how that scales with the batch."""
+"""The manual's names of `dsgd.equivalence`'s results. `dsgd.sam_equivalence` has the code."""
 
 from typing import TYPE_CHECKING
 

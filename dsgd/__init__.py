@@ -48,9 +48,9 @@ if TYPE_CHECKING:
     from dsgd.gradients.torch_optimizer import wrap as wrap
     from dsgd.learning_task.task import Task as Task
     from dsgd.metrics import probe as probe
-    from dsgd.quantities import quantity_of as quantity_of
     from dsgd.recording import train as train
     from dsgd.recording.timing import clock as clock
+    from dsgd.result_columns import quantity_of as quantity_of
     from dsgd.sam_equivalence.measure import equivalence as equivalence
     from dsgd.settings.registry import register as register
     from dsgd.sweeps.benchmark.call import benchmark as benchmark

@@ -69,8 +69,8 @@ from dsgd.models import Model
 from dsgd.optim.learning_rates import LearningRate
 from dsgd.optim.lr_scaling import LrScaling
 from dsgd.optim.optimizers import Optimizer
-from dsgd.quantities import quantity_of as quantity_of
 from dsgd.recording.timing import clock as clock
+from dsgd.result_columns import quantity_of as quantity_of
 from dsgd.sam_equivalence.found import Found
 from dsgd.sam_equivalence.plan import LR_FACTORS
 from dsgd.sam_equivalence.plan import Rate

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from dsgd.quantities import SUBOPTIMALITY, number_in, sample_of
+from dsgd.result_columns import SUBOPTIMALITY, number_in, sample_of
 
 Rows = Sequence[Mapping[str, Any]]
 

@@ -24,7 +24,7 @@ from typing import Any
 
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import Hint, rows_for
-from dsgd.quantities import (
+from dsgd.result_columns import (
     BESIDE_METRICS,
     BEST,
     HIGHER,

@@ -22,6 +22,7 @@ CLASSES_OF_0_7 = {
     "dsgd.data.encoding": "Encoding InputColumn Scale TableLayout",
     "dsgd.data.examples": "DataSet Examples",
     "dsgd.data.originals": "Original SetAside",
+    "dsgd.quantities": "Quantity",
     "dsgd.study.analysis.by_name": "ResultsByName",
     "dsgd.study.analysis.keys": "Key",
     "dsgd.study.analysis.measured": "Measured",

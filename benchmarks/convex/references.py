@@ -23,7 +23,7 @@ from typing import Any
 import numpy as np
 
 import dsgd
-from dsgd.quantities import OPTIMUM_COLUMNS
+from dsgd.result_columns import OPTIMUM_COLUMNS
 
 REPLICAS, MEAN, SUBOPTIMALITY = OPTIMUM_COLUMNS
 

@@ -21,7 +21,7 @@ NUMBER = re.compile(r"-?\d+\.?\d*(?:e[-+]?\d+)?")
 # Two of the scripts print nothing, so this also prints the errors at the end of each run.
 WITH_LAST_ROWS = """
 import json, runpy, sys
-from dsgd.quantities import OPTIMUM_COLUMNS
+from dsgd.result_columns import OPTIMUM_COLUMNS
 results = runpy.run_path(sys.argv[1], run_name="__main__")["results"]
 columns = "step", *OPTIMUM_COLUMNS, "trace_xi"
 for rows in results.values():

@@ -21,9 +21,9 @@ from dsgd.analysis.keys import (
 from dsgd.analysis.names import component_name
 from dsgd.errors import InputError, KnobError, bad_value
 from dsgd.optim.lr_scaling import LrScaling
-from dsgd.quantities import number_in
 from dsgd.reports.part_names import heading, is_opaque
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import number_in
 from dsgd.targets import did_you_mean
 
 if TYPE_CHECKING:

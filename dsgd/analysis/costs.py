@@ -10,9 +10,9 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.analysis.outcomes import Outcome, goal_in_print, in_print, outcome
-from dsgd.quantities import UNITS, has_estimates
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
 from dsgd.reports.paper_table import Entry
+from dsgd.result_columns import UNITS, has_estimates
 from dsgd.targets import COSTS, Cost, Median, Target, median_of, target_of
 
 if TYPE_CHECKING:

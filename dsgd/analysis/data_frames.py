@@ -10,9 +10,9 @@ from dsgd.analysis.arms import unset, value_text
 from dsgd.analysis.keys import Key, columns_of, setting_name
 from dsgd.analysis.outcomes import diverged
 from dsgd.analysis.per_node import NODE, NodeHistories, as_runs
-from dsgd.quantities import FULL_EPSILON
 from dsgd.reports.selection import Selection
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import FULL_EPSILON
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -10,9 +10,9 @@ from dsgd.analysis.histories import History
 from dsgd.analysis.keys import Key, selectors, setting_name, settings_of
 from dsgd.analysis.outcomes import column_of, in_print
 from dsgd.errors import KnobError
-from dsgd.quantities import BEST, FULL_EPSILON, SPECTRAL_GAP, TRAINING_SECONDS, UNITS
 from dsgd.reports.paper import CUT_BAND, FAR
 from dsgd.reports.plots import ESTIMATES
+from dsgd.result_columns import BEST, FULL_EPSILON, SPECTRAL_GAP, TRAINING_SECONDS, UNITS
 from dsgd.targets import COSTS, did_you_mean
 
 OWN_TEXTS = ("runs", "mean", "difference", "p", CUT_BAND, FAR, ESTIMATES)

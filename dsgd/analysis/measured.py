@@ -12,9 +12,9 @@ from dsgd.analysis.arms import check_one_setting, seeds_of_keys, value_text
 from dsgd.analysis.histories import Sample, band, mean, one_a_seed, power, sample
 from dsgd.analysis.keys import Key, setting_name
 from dsgd.errors import InputError
-from dsgd.quantities import Quantity, number_in
 from dsgd.reports.paper_table import PaperTable, plain_table
 from dsgd.reports.plots import Series
+from dsgd.result_columns import Quantity, number_in
 from dsgd.statistics import Interval, mean_over_seeds, shown
 from dsgd.targets import clipped
 

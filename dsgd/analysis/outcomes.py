@@ -8,11 +8,11 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from dsgd.errors import InputError
-from dsgd.quantities import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, UNITS, Quantity, number_in
-from dsgd.quantities import MAIN_COLUMNS as MAIN
 from dsgd.reports.far_seeds import FarSeed, far_seed
 from dsgd.reports.measurements import in_words
 from dsgd.reports.selection import AT_BEST
+from dsgd.result_columns import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, UNITS, Quantity, number_in
+from dsgd.result_columns import MAIN_COLUMNS as MAIN
 from dsgd.targets import SECONDS, Target, check_measured, quantity_in, warn_if_coarse
 from dsgd.targets import column_of as column_of
 

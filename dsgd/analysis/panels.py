@@ -25,7 +25,6 @@ from dsgd.analysis.keys import selectors, setting_name
 from dsgd.analysis.outcomes import Outcome, check_columns, column_of, diverged, in_print, main_column, outcome
 from dsgd.analysis.per_node import NODE
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import ERRORS, SPECTRAL_GAP, Quantity, number_in, splits_of
 from dsgd.reports.digits import PERCENT, PLAIN, SPREADS, Unit, bytes_unit, check_spread
 from dsgd.reports.measurements import AUTO, Points, at_common_steps, estimates_in, is_wide, mean_curve, with_count
 from dsgd.reports.paper import DASHES, FarInPanel, Limits, Panel, Scheme
@@ -33,6 +32,7 @@ from dsgd.reports.part_names import NETWORK
 from dsgd.reports.plots import Series
 from dsgd.reports.seconds import at_common_seconds, end_far_apart, seconds_label
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import ERRORS, SPECTRAL_GAP, Quantity, number_in, splits_of
 from dsgd.statistics import mean_within_seed
 from dsgd.targets import SECONDS, how_to_measure, is_only_final
 

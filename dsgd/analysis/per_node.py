@@ -12,7 +12,7 @@ from dsgd.analysis.histories import History
 from dsgd.analysis.keys import Key
 from dsgd.analysis.outcomes import diverged
 from dsgd.errors import InputError
-from dsgd.quantities import REPLICA_ACCURACIES
+from dsgd.result_columns import REPLICA_ACCURACIES
 from dsgd.storage.node_file import read_node_data
 from dsgd.storage.run_record import read_record
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from dsgd.errors import KnobError
-from dsgd.quantities import FULL_EPSILON, number_in
 from dsgd.reports.selection import Row, reported_columns, selection_notes
 from dsgd.reports.selection import Selection as Selection
+from dsgd.result_columns import FULL_EPSILON, number_in
 from dsgd.settings.best import criterion_of
 from dsgd.storage.run_folder import has_config, read_config, read_summary
 from dsgd.storage.run_record import Record, read_record

@@ -42,12 +42,12 @@ from dsgd.analysis.outcomes import Outcome, diverged, main_column, outcome
 from dsgd.analysis.references import references_of
 from dsgd.diagnosis import Symptom, count_symptoms
 from dsgd.errors import KnobError, bad_value
-from dsgd.quantities import ALIKE_LENGTHS, BEST, HIGHER, LOWER, TRAINING_SECONDS, UNITS, number_in
 from dsgd.reports.digits import PERCENT, PLAIN, Unit, bytes_unit, check_spread, printed
 from dsgd.reports.math_labels import relabelled
 from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.paper_table import Entry, PaperTable
 from dsgd.reports.selection import AT_BEST, Selection, selection_notes, stopped_early
+from dsgd.result_columns import ALIKE_LENGTHS, BEST, HIGHER, LOWER, TRAINING_SECONDS, UNITS, number_in
 from dsgd.statistics import mean_over_seeds, mean_within_seed
 from dsgd.storage.later_settings import DEFAULT_LR, LENGTHS
 from dsgd.targets import SECONDS

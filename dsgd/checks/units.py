@@ -10,7 +10,7 @@ from dsgd.gossip.strategies import Adaptive
 from dsgd.metrics import Accuracy, Merging, Metric, TokenLoss
 from dsgd.optim.learning_rates import without_warmup
 from dsgd.optim.torch_scheduler import OwnScheduler, lacks_interval
-from dsgd.quantities import ALIKE_LENGTHS
+from dsgd.result_columns import ALIKE_LENGTHS
 from dsgd.settings.length import LENGTHS, round_length
 from dsgd.settings.optimizer_state import RESET
 from dsgd.settings.rounds import has_pauses

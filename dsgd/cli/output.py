@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom
 from dsgd.errors import one_line
-from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.display.console import say as say
 from dsgd.reports.formatting import CONTROLS, plain_lines, written
 from dsgd.reports.selection import Selection, reported_columns, selection_notes
 from dsgd.reports.workers import COLUMNS, worker_rows
+from dsgd.result_columns import SUMMARY_COLUMNS
 from dsgd.storage.run_folder import to_json
 from dsgd.storage.safe_yaml import flat
 

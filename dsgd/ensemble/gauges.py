@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.ensemble.params import Params
 from dsgd.ensemble.transfers import to_device
 from dsgd.errors import KnobError
-from dsgd.quantities import BESIDE_METRICS, UNITS
+from dsgd.result_columns import BESIDE_METRICS, UNITS
 
 if TYPE_CHECKING:
     from torch import Tensor

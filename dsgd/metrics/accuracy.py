@@ -20,7 +20,7 @@ from dsgd.metrics.allowance import HELD_OUT_SHARE, check_exact, needs_each_repli
 from dsgd.metrics.metric import Judged, Snapshot, Split, Values, check_every
 from dsgd.metrics.numerics.training_loss import norm_modes
 from dsgd.metrics.peers import ALONE, Peers
-from dsgd.quantities import REPLICA_ACCURACIES, SAMPLE, SHARE
+from dsgd.result_columns import REPLICA_ACCURACIES, SAMPLE, SHARE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn

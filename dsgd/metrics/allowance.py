@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from dsgd.errors import bad_value
-from dsgd.quantities import splits_of
+from dsgd.result_columns import splits_of
 
 LEAST_EXAMPLES = 768  # of an allowance; they give a sample of 256 test examples
 HELD_OUT_SHARE = 2 / 3  # for the test and validation sets; the rest is for training examples

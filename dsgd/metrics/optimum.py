@@ -13,7 +13,7 @@ from dsgd.errors import InputError, KnobError, check_least
 from dsgd.metrics.consensus import squared_distances
 from dsgd.metrics.metric import Snapshot, StackSnapshot, Values, check_every
 from dsgd.metrics.numerics.convex_problem import NOT_LINEAR, ConvexProblem, errors_at, linear_names
-from dsgd.quantities import OPTIMUM_COLUMNS
+from dsgd.result_columns import OPTIMUM_COLUMNS
 
 if TYPE_CHECKING:
     from torch import Tensor, nn

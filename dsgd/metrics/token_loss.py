@@ -11,7 +11,7 @@ from dsgd.errors import InputError
 from dsgd.metrics.accuracy import evaluate, loss_and_perplexity
 from dsgd.metrics.allowance import check_exact, needs_each_replica, needs_whole
 from dsgd.metrics.metric import Snapshot, Split, Values, check_every
-from dsgd.quantities import SAMPLE
+from dsgd.result_columns import SAMPLE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import Symptom, count_symptoms, diagnose
 from dsgd.errors import one_line
-from dsgd.quantities import MAIN_COLUMNS, number_in
 from dsgd.reports import measurements
 from dsgd.reports.far_seeds import far_seed
 from dsgd.reports.formatting import without_controls
@@ -22,6 +21,7 @@ from dsgd.reports.run import COSTS, cell, sections
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import Selection, selection_notes
 from dsgd.reports.settings import as_typed, differences, of_the_run, short, with_whole_lists
+from dsgd.result_columns import MAIN_COLUMNS, number_in
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dsgd.quantities import quantity_of
+from dsgd.result_columns import quantity_of
 from dsgd.statistics import LEAST_GAP, far_from_others
 
 if TYPE_CHECKING:

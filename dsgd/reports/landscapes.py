@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dsgd.errors import KnobError
-from dsgd.quantities import number_in
 from dsgd.reports.figures import INK, canvas
 from dsgd.reports.formatting import without_controls
 from dsgd.reports.models import SCALE, SCALE_NOTES, MeasuredRun, columns_for, curve_panels, groups_of, with_twin_label
 from dsgd.reports.paper import LETTER, PAGE, PRINTED, Panel, drawn, given_axes, renamed, root_figure
 from dsgd.reports.plots import Series, add_legend, contour_levels, floats, legend_entries, level_labels
+from dsgd.result_columns import number_in
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

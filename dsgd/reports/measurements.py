@@ -9,8 +9,8 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from dsgd.errors import one_line
-from dsgd.quantities import BESIDE_METRICS, ERRORS, UNITS, Quantity, has_estimates, number_in, sample_of
 from dsgd.reports.plots import Estimates, Series, runs_note, traces
+from dsgd.result_columns import BESIDE_METRICS, ERRORS, UNITS, Quantity, has_estimates, number_in, sample_of
 from dsgd.statistics import FEW_SEEDS, mean_over_seeds
 from dsgd.storage.run_folder import unit_of
 from dsgd.targets import clipped, quantity_in

@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dsgd.quantities import number_in
 from dsgd.reports.figures import NARROW, Figure, rendered
 from dsgd.reports.paper import PRINTED, Panel
 from dsgd.reports.plots import Series
+from dsgd.result_columns import number_in
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure as Drawing

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import number_in
 from dsgd.storage.first_defaults import FIRST_SETTINGS
 from dsgd.storage.later_settings import OF_MESSAGES as OF_MESSAGES
 

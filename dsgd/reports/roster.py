@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from dsgd.quantities import number_in
+from dsgd.result_columns import number_in
 from dsgd.storage.identity_file import read_node_names
 from dsgd.storage.run_record import Record
 from dsgd.storage.snapshots import ATTACKERS

@@ -7,7 +7,6 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from dsgd.diagnosis import diagnose
-from dsgd.quantities import FULL_EPSILON, MESSAGE_AGE, REPLICA_ACCURACIES, REPORT_CARDS, number_in
 from dsgd.reports import measurements, workers
 from dsgd.reports.formatting import duration, symbols, without_controls
 from dsgd.reports.geometry import TITLE as GEOMETRY
@@ -21,6 +20,7 @@ from dsgd.reports.part_names import AGGREGATION, compressor_in, named_in
 from dsgd.reports.roster import Roster, listed, recorded_roster
 from dsgd.reports.seconds import cost_figures
 from dsgd.reports.selection import AT_BEST, Selection, reported_columns, selection_notes
+from dsgd.result_columns import FULL_EPSILON, MESSAGE_AGE, REPLICA_ACCURACIES, REPORT_CARDS, number_in
 from dsgd.storage.host import project_in
 from dsgd.storage.node_file import NodeData, read_node_data
 from dsgd.storage.run_folder import TRACEBACK, to_json

@@ -6,11 +6,11 @@ from bisect import bisect_left
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dsgd.quantities import MAIN_COLUMNS, Quantity, number_in
 from dsgd.reports import measurements
 from dsgd.reports.digits import bytes_unit
 from dsgd.reports.measurements import AUTO, SPAN, UNBOUNDED, Points, in_words, is_wide, mean_curve, title, with_count
 from dsgd.reports.plots import Series, traces
+from dsgd.result_columns import MAIN_COLUMNS, Quantity, number_in
 from dsgd.targets import SECONDS, quantity_in
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from dsgd.errors import InputError
-from dsgd.quantities import BEST, FULL_EPSILON, SAMPLE_SIZES, sample_of
+from dsgd.result_columns import BEST, FULL_EPSILON, SAMPLE_SIZES, sample_of
 from dsgd.targets import COSTS
 
 Row = Mapping[str, Any]

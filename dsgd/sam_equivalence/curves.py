@@ -6,12 +6,12 @@ import math
 from collections.abc import Sequence
 from pathlib import Path
 
-from dsgd.quantities import Quantity
 from dsgd.reports.digits import PERCENT, PLAIN
 from dsgd.reports.figures import Figure
 from dsgd.reports.measurements import AUTO, SPAN, Points, mean_curve
 from dsgd.reports.paper import CUT_BAND, Panel, draw_for_page, drawn, explanations, save
 from dsgd.reports.plots import Series
+from dsgd.result_columns import Quantity
 from dsgd.sam_equivalence.comparison import by_accuracy
 from dsgd.sam_equivalence.findings import Arm, value_of
 from dsgd.sam_equivalence.tables import common_name, models_of, own_label

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from dsgd.errors import bad_value
-from dsgd.quantities import HIGHER, LOWER, quantity_of
+from dsgd.result_columns import HIGHER, LOWER, quantity_of
 
 DIRECTIONS = {"max": HIGHER, "min": LOWER}
 

@@ -49,7 +49,7 @@ from dsgd.optim.learning_rates import (
 )
 from dsgd.optim.lr_scaling import LrScaling, ScaledSchedule
 from dsgd.optim.optimizers import Optimizer, OptimizerTraits, Sgd
-from dsgd.quantities import UNITS
+from dsgd.result_columns import UNITS
 from dsgd.settings import parts, run_fields
 from dsgd.settings.choices import FULL, setting
 from dsgd.settings.description import describe_settings, files_in

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dsgd.ensemble.state import numbered
 from dsgd.errors import InputError
-from dsgd.quantities import BESIDE_METRICS, number_in
+from dsgd.result_columns import BESIDE_METRICS, number_in
 from dsgd.storage.added_metrics import with_added
 from dsgd.storage.files import read_if_intact
 from dsgd.storage.locks import Busy, is_locked

@@ -10,7 +10,7 @@ from dsgd.gossip.compression import Qsgd, RandomK
 from dsgd.gossip.links import Reliable
 from dsgd.gradients import Plain, Sam, Usam
 from dsgd.metrics.optimum import Optimum
-from dsgd.quantities import ERRORS
+from dsgd.result_columns import ERRORS
 from dsgd.sweeps.criteria import Compared
 from dsgd.training.run import FULL, Run
 from topologies.rates import pauses

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dsgd.analysis.histories import History
 from dsgd.analysis.outcomes import outcome
 from dsgd.errors import InputError, KnobError, bad_value
-from dsgd.quantities import BEST, HIGHER, LOWER, number_in
+from dsgd.result_columns import BEST, HIGHER, LOWER, number_in
 from dsgd.sweeps.tuning import KEPT, RATES, Choice, Scores, choose_rate, scores_of
 from dsgd.targets import column_of
 

@@ -29,7 +29,6 @@ from dsgd.ensemble.threads import usable_cores
 from dsgd.errors import WORKER_TRACEBACK, ConfigError, OtherModel
 from dsgd.introspection.user_frames import describe_error, trace_of, version_advice
 from dsgd.provenance.plugins import carried
-from dsgd.quantities import PROGRESS_COLUMNS
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.checkpoints import generations
 from dsgd.recording.display.console import say
@@ -40,6 +39,7 @@ from dsgd.recording.signals import Wish, wishing
 from dsgd.recording.stacks import Member, RecordedStack, stack_of
 from dsgd.recording.stored.policy import warn_of_reuse
 from dsgd.recording.tracking import track_afterwards
+from dsgd.result_columns import PROGRESS_COLUMNS
 from dsgd.storage.files import read_if_intact
 from dsgd.storage.locks import Busy, locked, refuse_busy
 from dsgd.storage.mirror import mirror_of

@@ -24,8 +24,8 @@ from dsgd.data.files.table_examples import Rows
 from dsgd.errors import ConfigError, InputError, KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
 from dsgd.metrics.token_loss import light_windows
-from dsgd.quantities import DISTANCE, splits_of
 from dsgd.recording.stored.migrations import keeps_accuracy
+from dsgd.result_columns import DISTANCE, splits_of
 from dsgd.settings.length import LIGHT, has_samples, with_exact
 from dsgd.settings.parameters import without
 from dsgd.settings.task_defaults import text_file_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dsgd.errors import KnobError
 from dsgd.metrics import ClassAccuracy, Drift, Perplexity, Uncertainty
-from dsgd.quantities import is_test_column
+from dsgd.result_columns import is_test_column
 from dsgd.sweeps.criteria import Compared
 from dsgd.sweeps.results.results import Results
 

@@ -14,7 +14,7 @@ import dsgd
 from dsgd.data import from_torch
 from dsgd.errors import UserError
 from dsgd.gossip import Local
-from dsgd.quantities import OPTIMUM_COLUMNS
+from dsgd.result_columns import OPTIMUM_COLUMNS
 from dsgd.training.simulation import Simulation
 
 REPLICAS, MEAN, GAP = OPTIMUM_COLUMNS

@@ -12,7 +12,7 @@ from torch import nn
 import dsgd
 from dsgd.errors import UserError
 from dsgd.models import Linear, Mlp
-from dsgd.quantities import OPTIMUM_COLUMNS
+from dsgd.result_columns import OPTIMUM_COLUMNS
 from dsgd.training.stacking import packs
 
 REPLICAS, MEAN, GAP = OPTIMUM_COLUMNS

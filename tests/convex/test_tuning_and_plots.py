@@ -6,7 +6,7 @@ import math
 import pytest
 
 import dsgd
-from dsgd.quantities import DISTANCE
+from dsgd.result_columns import DISTANCE
 from dsgd.sweeps.convex_runs import has_random_steps
 
 pytestmark = pytest.mark.slow

@@ -8,8 +8,8 @@ import pytest
 from dsgd.analysis import outcomes
 from dsgd.analysis.panels import Look, panel, panels
 from dsgd.errors import InputError, cut
-from dsgd.quantities import Quantity
 from dsgd.reports.paper_table import escaped
+from dsgd.result_columns import Quantity
 from dsgd.statistics import t_interval
 from dsgd.study import Key, Results
 

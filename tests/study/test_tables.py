@@ -13,8 +13,8 @@ import dsgd
 from dsgd.algorithms import QgDsgdm
 from dsgd.analysis.panels import panel
 from dsgd.errors import InputError
-from dsgd.quantities import quantity_of
 from dsgd.reports.digits import printed
+from dsgd.result_columns import quantity_of
 from dsgd.study import Key, Results
 
 ACCURACY = "test_accuracy_mean_model"

@@ -12,7 +12,7 @@ from torch.utils.data import TensorDataset
 import dsgd
 from dsgd.data import Digits
 from dsgd.metrics import METRICS
-from dsgd.quantities import is_test_column
+from dsgd.result_columns import is_test_column
 from dsgd.study import Results
 from dsgd.sweeps.results.tuning_scores import tuning_table
 from dsgd.sweeps.without_validation import TEST_METRICS

@@ -8,10 +8,10 @@ from dsgd.analysis.selections import recorded_selection
 from dsgd.cli import output
 from dsgd.cli.results.report import Outputs, export, finished_runs, record_of, write_page
 from dsgd.errors import ConfigError
-from dsgd.quantities import SUMMARY_COLUMNS
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.network_labels import computing_notes
 from dsgd.reports.selection import is_derived, reported_columns, selection_notes
+from dsgd.result_columns import SUMMARY_COLUMNS
 from dsgd.sweeps.results.loading import Reading, count_states, indexed_runs, network_in, results_of, run_labels
 from dsgd.sweeps.results.run_store import State, holds_runs
 from dsgd.sweeps.results.stored_names import versions_in

@@ -17,7 +17,6 @@ from dsgd.analysis.untimed import without_networks
 from dsgd.cli import output
 from dsgd.cli.results.next_commands import argument
 from dsgd.diagnosis import count_symptoms
-from dsgd.quantities import BESIDE_METRICS, FULL_EPSILON, MAIN_COLUMNS, SWEEP_COLUMNS, UNITS, main_columns, number_in
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.column_blocks import split_columns
 from dsgd.reports.comparison import Overview
@@ -30,6 +29,15 @@ from dsgd.reports.plots import MOST_NAMED
 from dsgd.reports.seconds import BYTES, end_far_apart
 from dsgd.reports.selection import selection_notes
 from dsgd.reports.settings import differences, of_the_run
+from dsgd.result_columns import (
+    BESIDE_METRICS,
+    FULL_EPSILON,
+    MAIN_COLUMNS,
+    SWEEP_COLUMNS,
+    UNITS,
+    main_columns,
+    number_in,
+)
 from dsgd.statistics import FEW_SEEDS
 from dsgd.storage.host import project_in
 from dsgd.storage.later_settings import LENGTHS

@@ -17,8 +17,8 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from dsgd.quantities import LIVE_COLUMNS
 from dsgd.reports.formatting import duration
+from dsgd.result_columns import LIVE_COLUMNS
 
 if TYPE_CHECKING:
     from dsgd.metrics import Values

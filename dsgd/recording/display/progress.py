@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from dsgd.errors import one_line
 from dsgd.provenance.own_parts import custom_code
-from dsgd.quantities import PROGRESS_COLUMNS
 from dsgd.recording.display.console import say
 from dsgd.recording.display.meter import Clock, Meter
 from dsgd.recording.display.notebook import bar, in_notebook
 from dsgd.reports.formatting import duration
+from dsgd.result_columns import PROGRESS_COLUMNS
 
 if TYPE_CHECKING:
     from dsgd.metrics import Values

@@ -13,11 +13,11 @@ from dsgd.introspection.calls import once_per_call
 from dsgd.metrics import Values
 from dsgd.provenance.fingerprint import digest_of
 from dsgd.provenance.own_parts import OwnPart, own_parts
-from dsgd.quantities import sample_of
 from dsgd.recording.display.console import say
 from dsgd.recording.identity import ROUNDING
 from dsgd.recording.stored import migrations
 from dsgd.recording.stored.evidence import Evidence
+from dsgd.result_columns import sample_of
 from dsgd.settings.task_defaults import text_file_of
 from dsgd.storage.run_folder import read_history
 from dsgd.storage.run_state import RESULTS, state_of

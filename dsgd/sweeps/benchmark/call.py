@@ -14,8 +14,8 @@ from dsgd.analysis.outcomes import diverged
 from dsgd.backends.session import reusing_workers
 from dsgd.errors import KnobError, bad_value
 from dsgd.metrics import Accuracy, TokenLoss
-from dsgd.quantities import BEST
 from dsgd.recording.train_run import named_backend
+from dsgd.result_columns import BEST
 from dsgd.sweeps.benchmark.methods import BASELINES, MOMENTUM, Methods, check_rivals, methods_of
 from dsgd.sweeps.benchmark.verdict import Benchmark
 from dsgd.sweeps.convex_runs import names_optimum

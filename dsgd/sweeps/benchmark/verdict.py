@@ -18,10 +18,10 @@ from dsgd.analysis.histories import mean
 from dsgd.analysis.keys import RUN
 from dsgd.analysis.outcomes import Outcome, outcome
 from dsgd.analysis.tabulation import unit_of
-from dsgd.quantities import ERRORS
 from dsgd.reports.digits import printed_intervals
 from dsgd.reports.display import element
 from dsgd.reports.paper_table import PaperTable
+from dsgd.result_columns import ERRORS
 from dsgd.statistics import sign_test_p
 from dsgd.sweeps.results.results import Results
 from dsgd.sweeps.tuned import Tuned

@@ -10,8 +10,8 @@ from dsgd.analysis.arms import SEED
 from dsgd.analysis.keys import Key
 from dsgd.analysis.panels import COMPARED
 from dsgd.errors import InputError, bad_value
-from dsgd.quantities import number_in
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import number_in
 from dsgd.storage.run_folder import has_config
 from dsgd.storage.run_record import Record, read_record
 from dsgd.sweeps.results.loading import Reading

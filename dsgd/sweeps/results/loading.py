@@ -14,10 +14,10 @@ from dsgd.analysis.arms import RATE, rate_in, scaled_rates, value_text
 from dsgd.analysis.keys import FULL_PATHS, count_groups, hashable
 from dsgd.analysis.selections import is_private, recorded_selection
 from dsgd.errors import one_line
-from dsgd.quantities import number_in
 from dsgd.recording.stored.comparable import comparable_records
 from dsgd.reports.part_names import COMPRESSOR, NETWORK, OF_MESSAGES, with_named_parts
 from dsgd.reports.settings import NOT_THE_RUN, differences, short, with_whole_lists
+from dsgd.result_columns import number_in
 from dsgd.settings.problems import ConfigError
 from dsgd.storage.run_index import INDEX, Entry, Request
 from dsgd.storage.run_record import Record, flat, read_record

@@ -33,7 +33,6 @@ from dsgd.diagnosis import Symptom, diagnose_folder
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import InputError, UserError, bad_value
 from dsgd.glossary import attribute_hint
-from dsgd.quantities import FULL_EPSILON, SPECTRAL_GAP, TRAINING_SECONDS
 from dsgd.reports.display import element
 from dsgd.reports.figures import Figure
 from dsgd.reports.math_labels import with_math
@@ -50,6 +49,7 @@ from dsgd.reports.selection import (
     selection_notes,
     stopped_early,
 )
+from dsgd.result_columns import FULL_EPSILON, SPECTRAL_GAP, TRAINING_SECONDS
 from dsgd.statistics import FEW_SEEDS
 from dsgd.storage.added_metrics import metrics_by_column
 from dsgd.storage.files import read_if_intact

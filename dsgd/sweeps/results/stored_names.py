@@ -24,10 +24,10 @@ from dsgd.analysis.keys import (
     setting_name,
     settings_of,
 )
-from dsgd.quantities import number_in
 from dsgd.reports.code_labels import SHORT, version_labels
 from dsgd.reports.part_names import heading, is_opaque, without_digests
 from dsgd.reports.settings import as_typed
+from dsgd.result_columns import number_in
 from dsgd.storage.run_index import Entry
 from dsgd.sweeps.results.run_store import EQUIVALENCE, StoredRun, read_requests
 

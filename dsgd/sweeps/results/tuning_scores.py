@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from dsgd.analysis.outcomes import in_print, measured_columns
-from dsgd.quantities import is_test_column
 from dsgd.reports.pages import Table
+from dsgd.result_columns import is_test_column
 from dsgd.storage.run_index import TUNING
 from dsgd.sweeps.results.loading import Reading
 from dsgd.sweeps.results.run_store import RESULTS, holds_runs, is_tuning_run

@@ -15,7 +15,7 @@ import numpy as np
 from dsgd.ensemble.ledger import Ledger
 from dsgd.ensemble.row_copies import rows_of
 from dsgd.ensemble.state import State, World, mapped
-from dsgd.quantities import MESSAGE_AGE
+from dsgd.result_columns import MESSAGE_AGE
 from dsgd.stepping.clock.dry_run import turn_of
 from dsgd.stepping.clock.event_clock import events_of
 from dsgd.stepping.clock.messages import ledger_after

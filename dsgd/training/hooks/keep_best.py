@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from dsgd.ensemble.state import Memory, State, World
 from dsgd.errors import bad_value
 from dsgd.metrics import Values
-from dsgd.quantities import quantity_of
+from dsgd.result_columns import quantity_of
 from dsgd.settings.best import Criterion, criterion_of
 from dsgd.storage.snapshots import own_leaves
 from dsgd.training.gathering import gathered

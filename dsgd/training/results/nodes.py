@@ -12,7 +12,7 @@ from dsgd._imports import import_pandas
 from dsgd.checks.fit import sampler_of
 from dsgd.data.derived.source_rows import source_rows
 from dsgd.glossary import attribute_hint
-from dsgd.quantities import REPLICA_ACCURACIES
+from dsgd.result_columns import REPLICA_ACCURACIES
 from dsgd.settings.spec import is_baseline
 from dsgd.stepping import modifiers
 from dsgd.storage.node_file import NodeData

@@ -21,7 +21,7 @@ from dsgd.ensemble.ledger import Ledger
 from dsgd.errors import InputError, bad_value
 from dsgd.glossary import attribute_hint
 from dsgd.metrics import Equivalence, Explained, Metric
-from dsgd.quantities import FULL_EPSILON, MAIN_COLUMNS, OWN_TEST_COLUMNS, RESULT_COLUMNS, UNITS, main_columns
+from dsgd.result_columns import FULL_EPSILON, MAIN_COLUMNS, OWN_TEST_COLUMNS, RESULT_COLUMNS, UNITS, main_columns
 from dsgd.settings.best import criterion_of
 from dsgd.settings.node_names import finished_node_names, node_label
 from dsgd.settings.problems import check_keywords

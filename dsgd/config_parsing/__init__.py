@@ -1,6 +1,6 @@
 """Read a configuration: a YAML file and `a.b=c` overrides become a `Run`, and all errors are reported at once.
 
-Names become objects here and nowhere else, by lookup in tables. A configuration never names a Python object.
+`dsgd.settings` turns its names into components, by lookup in tables. A configuration never names a Python object.
 """
 
 from __future__ import annotations

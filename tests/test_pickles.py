@@ -16,14 +16,16 @@ from dsgd.study import Key
 
 ROOT = Path(__file__).parents[1]
 FROZEN = sorted((ROOT / "tests" / "released").glob("*/folders/runs.pickle"))
-CLASSES_OF_0_7 = {
+NAMES_OF_0_7 = {
     "dsgd.data.columns": "Columns",
+    "dsgd.data.conversion.assembly": "_inputs_of",
     "dsgd.data.described": "Column Description",
     "dsgd.data.encoding": "Encoding InputColumn Scale TableLayout",
     "dsgd.data.examples": "DataSet Examples",
     "dsgd.data.originals": "Original SetAside",
     "dsgd.quantities": "Quantity",
     "dsgd.study.analysis.by_name": "ResultsByName",
+    "dsgd.study.analysis.figure": "_notebook_png",
     "dsgd.study.analysis.keys": "Key",
     "dsgd.study.analysis.measured": "Measured",
     "dsgd.study.analysis.names": "Name Named",
@@ -60,7 +62,7 @@ CLASSES_OF_0_7 = {
 
 def test_each_path_of_the_table_imports_the_module_that_has_its_classes():
     assert {path: import_module(path).__name__ for path in MOVED} == MOVED
-    assert len(MOVED) <= 85
+    assert len(MOVED) <= 86
 
 
 @pytest.mark.parametrize(
@@ -71,9 +73,9 @@ def test_a_module_that_no_pickle_names_has_one_path(module):
         import_module(module)
 
 
-@pytest.mark.parametrize("module", CLASSES_OF_0_7)
-def test_the_classes_in_results_sweeps_tunings_and_equivalences_of_0_7_are_found(module):
-    for name in CLASSES_OF_0_7[module].split():
+@pytest.mark.parametrize("module", NAMES_OF_0_7)
+def test_the_names_in_results_sweeps_tunings_and_equivalences_of_0_7_are_found(module):
+    for name in NAMES_OF_0_7[module].split():
         found = pickle.loads(f"c{module}\n{name}\n.".encode())
         assert found is getattr(import_module(found.__module__), name)
         assert found.__module__ not in MOVED  # it was not loaded a second time, under its old path

@@ -101,8 +101,8 @@ def test_the_wheel_holds_our_two_packages_and_the_licence(wheel):
     assert {"dsgd/_experiments/equivalence.py", "dsgd/_benchmarks/suite.py"} < {*names}
     templates = {path.relative_to(ROOT).as_posix() for path in (ROOT / "dsgd" / "reports" / "templates").iterdir()}
     assert templates < {*names}
-    # Two packages named results are code; no other folder may have that name.
-    paths = [re.sub(r"^(dsgd/cli|dsgd/training/engine)/results/", r"\1/", name) for name in names]
+    # Three packages named results are code; no other folder may have that name.
+    paths = [re.sub(r"^(dsgd/cli|dsgd/sweeps|dsgd/training)/results/", r"\1/", name) for name in names]
     inner = {part for path in paths for part in path.split("/")[1:-1]}
     assert not inner & {"tests", "docs", "results", "pilots", "runs", "__pycache__", "requirements"}
 

@@ -222,7 +222,8 @@ def test_the_advice_on_a_users_files_works_on_the_command_line(said, dsgd_comman
 def test_every_setting_that_a_message_on_data_or_losses_names_can_be_typed(dsgd_command, own_parts):
     Path("own.py").write_text(FILE.format(arguments="", layers="", data="(x, classes)", loss=None))
     words = read_settings([], "own.py:net", "own.py:load", None).words
-    folders = "data/adapters", "data/conversion", "data/lazy", "training/validation", "training/recipe"
+    folders = "data/adapters", "data_arrays/conversion", "data/lazy", "checks", "learning_task", "optim"
+    assert all(Path(dsgd.__path__[0], folder, "__init__.py").is_file() for folder in folders)
     typed = set()
     for file in (file for folder in folders for file in Path(dsgd.__path__[0], folder).glob("*.py")):
         nodes = [*ast.walk(ast.parse(file.read_text("utf-8")))]

@@ -10,7 +10,7 @@ import typer
 
 from dsgd.cli import completion
 from dsgd.cli.plugins import config_file, load_plugins, with_code
-from dsgd.errors import ConfigError, InputError, problems_of
+from dsgd.errors import ConfigError, InputError, UnknownKey, problems_of
 
 if TYPE_CHECKING:
     from dsgd.config_parsing.typed_settings import TypedSettings
@@ -126,6 +126,10 @@ def as_options(*further_keys: str) -> Iterator[None]:
         problems = []
         for problem in problems_of(error):
             if problem.key in ("out", "track", "storage", *further_keys):
-                problem = problem.reworded(f"--{problem.key.replace('_', '-')}: {problem.reason}")
+                option = f"--{problem.key.replace('_', '-')}"
+                if isinstance(problem, UnknownKey):
+                    problem = problem.reworded(f"{problem.key}: unknown key (did you mean {option} VALUE?)")
+                else:
+                    problem = problem.reworded(f"{option}: {problem.reason}")
             problems.append(problem)
         raise ConfigError(*problems) from error

@@ -34,11 +34,12 @@ def name_hint(path: str, allowed: Collection[str], name: str) -> Hint:
     if path == "topology.graph":  # a schedule may stand in the place of a graph
         allowed = [*allowed, *TABLES["topology.schedule"]]
     rows = rows_for("values", re.sub(r"^.*\.|:.*", "", name))  # of a file, its ending counts
+    homes = [kind for kind, table in TABLES.items() if name in table and name != "none"]
     for row in rows:
-        if path.startswith(row.name) and (meant := row.ours.partition("=")[2]) in allowed:
+        is_term = not homes or name in row.terms.split()  # the gradient dp_sgd is no spelling of d_psgd
+        if is_term and path.startswith(row.name) and (meant := row.ours.partition("=")[2]) in allowed:
             return Hint(meant, row.note)
     notes = [row for row in rows if not row.ours and re.split(r"\W", path)[0] in row.note]
-    homes = [kind for kind, table in TABLES.items() if name in table and name != "none"]
     if len(homes) == 1 and not (notes or same_word(name, allowed)):
         return Hint(note=f"{name} belongs to another setting: {homes[0].removesuffix('.graph')}={name}")
     return hint_for(name, allowed, notes)

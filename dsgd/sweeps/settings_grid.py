@@ -124,8 +124,7 @@ def split_arguments(
     items = first.items() if isinstance(first, Mapping) else ()
     if items and all(isinstance(key, str) and not isinstance(value, Run | Exception) for key, value in items):
         first, settings = None, dict(items, **settings)
-    if not isinstance(first, Mapping):
-        check_call(function, first, settings)
+    check_call(function, settings)
     return first, dict(settings)
 
 

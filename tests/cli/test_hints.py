@@ -30,6 +30,11 @@ run --topolgy ring           | --topolgy      | did you mean topology=VALUE?
 run --dataset digits         | --dataset      | did you mean task=VALUE?
 run --resume a               | --resume       | dsgd resume FOLDER
 run task=digits --model cnn  | --model        | model=NAME
+run --config a.yaml          | --config       | dsgd run FILE.yaml
+run --gpus 2                 | --gpus         | backend=processes
+run task=digits out=a        | out            | --out
+tune task=digits maximize=a  | maximize       | did you mean --maximize VALUE?
+equivalence task=digits seeds=3 | seeds       | did you mean --seeds VALUE?
 run --flops 5                | --flops        |
 equivalence --seed 3         | --seed         | did you mean seed=VALUE?
 tune --metric test_loss      | --metric       | --minimize
@@ -63,6 +68,8 @@ topology: small_world        | topology.graph | did you mean watts_strogatz?
 topology: one-peer-ring      | topology.graph | did you mean one_peer_ring?
 topology: random             | topology.graph |
 algorithm: dpsgd             | algorithm      | did you mean consensus?
+algorithm: dp_sgd            | algorithm      | belongs to another setting: gradient=dp_sgd
+workers: 2                   | workers        | --workers the processes of a sweep
 gradient: dpsgd              | gradient       | did you mean dp_sgd?
 algorithm: fedavg            | algorithm      | FedAvg is algorithm=adapt_then_combine
 optimizer: sam               | optimizer      | gradient=sam
@@ -84,6 +91,7 @@ dsgd.train(task='femnist')               | task       |
 dsgd.train(net, train)                   | train()    | such as model=
 dsgd.train('my.yaml')                    | train()    | dsgd.load_config
 dsgd.sweep({'clients': [4, 8]}, 'a')     | clients    | did you mean n?
+dsgd.sweep({'a': dsgd.Run()}, 'a', jobs=2) | sweep()    | did you mean workers?
 dsgd.sweep(jobs=2, out='a')              | jobs       | did you mean workers?
 dsgd.tune(lr=[1, 2], param='lr')         | param      | did you mean search?
 dsgd.equivalence(repeats=2)              | repeats    | did you mean seeds?

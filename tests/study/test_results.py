@@ -9,6 +9,7 @@ from dsgd.errors import InputError
 from dsgd.statistics import mean_interval
 from dsgd.study import Key, Measured, Results, grid, parts
 from dsgd.sweeps.trainer import StudyError
+from tests.helpers.rows import near
 
 
 def rows(method, seed):
@@ -127,7 +128,7 @@ def test_a_sweep_trains_what_its_folder_lacks(small, tmp_path, monkeypatch):
     runs = grid(lambda lr, seed: small(steps=2, lr=lr, learning_rate="constant", seed=seed), lr=[0.1, 0.3], seed=[0, 1])
     found = dsgd.sweep(runs, tmp_path / "sweep")
     for key, run in runs.items():
-        assert found[key] == dsgd.train(run).history
+        assert found[key] == [near(row, rel=1e-13, abs=0) for row in dsgd.train(run).history]  # a stack rounds anew
     monkeypatch.setattr("dsgd.backends.local.LocalBackend.train", None)
     monkeypatch.setattr("dsgd.backends.local.LocalBackend.train_pack", None)
     assert dict(dsgd.sweep(runs, tmp_path / "sweep")) == dict(found)

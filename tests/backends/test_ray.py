@@ -118,7 +118,8 @@ class TestNumbers:
         run, keeper = replace(run, twins=twins, fair_twins=True), Keeping(2)
         whole = dsgd.train(run)
         close(in_processes(four_actors, run, 4, keeper=keeper), whole)
-        close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), replace(whole, history=whole.history[-1:]))
+        after_checkpoint = replace(whole, history=[row for row in whole.history if row["step"] > 2])
+        close(in_processes(four_actors, run, 3, world=keeper.worlds[0]), after_checkpoint)
 
     @pytest.mark.parametrize(("algorithm", "schedule", "gradient", "count"), COMBINATIONS)
     def test_in_actors_the_numbers_are_the_local_ones(self, four_actors, small, algorithm, schedule, gradient, count):

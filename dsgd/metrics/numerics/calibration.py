@@ -6,8 +6,6 @@ All are pure functions of probabilities p (N, classes), float64, and labels y (N
 
 from __future__ import annotations
 
-import math
-
 import numpy as np
 import numpy.typing as npt
 
@@ -90,13 +88,23 @@ def fitted_temperature(p: Table, y: Labels) -> float:
     The NLL is convex in 1/T, so it has one minimum. For the mean prediction of an ensemble this is the temperature
     after pooling (Rahaman & Thiery 2021, arXiv 2007.08792).
     """
-    from scipy.optimize import minimize_scalar
+    from scipy.optimize import brentq
 
-    def loss(log_temperature: float) -> float:
-        return nll(tempered(p, math.exp(log_temperature)), y)
+    logarithms = _log(p)
+    of_labels = logarithms[np.arange(len(y)), y]
+
+    # The root of the derivative has all digits. A search on the flat NLL itself would follow its rounding.
+    def slope(temperature: float) -> float:
+        """Return the derivative of the NLL by 1/T, which falls as T rises."""
+        expected = (tempered(p, temperature) * logarithms).sum(axis=1)
+        return float((expected - of_labels).mean())
 
     low, high = TEMPERATURES
-    return math.exp(float(minimize_scalar(loss, bounds=(math.log(low), math.log(high)), method="bounded").x))
+    if not slope(low) > 0:  # also NaN
+        return low
+    if slope(high) >= 0:
+        return high
+    return float(brentq(slope, low, high))
 
 
 def _log(p: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:

@@ -78,10 +78,8 @@ def printed(raised):
 @pytest.mark.parametrize(("place", "job"), CASES)
 def test_the_traceback_is_short_and_ends_at_the_users_line(place, job):
     function, of_run, of_sweep, steps = PLACES[place]
-    with pytest.raises(of_sweep if job in ("sweep", "tune") else of_run) as raised:
+    with pytest.raises(of_run if job == "train" else of_sweep) as raised:
         JOBS[job](**bugs.settings(place))
-    if (place, job) == ("evaluation", "equivalence"):
-        steps = ""  # its estimate of the cost evaluates after as many steps as it has timed
     text = printed(raised)
     assert [frame.name for frame in extract_tb(raised.tb)[-2:]] == [function, "fail"]
     assert "\nAttributeError: planted\n" in text

@@ -82,7 +82,8 @@ def use_the_rest():
     command("report", "runs/λ")
     command("compare", "runs/λ", "runs/whole")
     command("probe", "runs/λ")
-    command("run", *SMALL, "model=cnn", "dtype=float32", "batch_size=16")  # without oneDNN, NNPACK takes this size
+    without_model = [word for word in SMALL if not word.startswith("model.")]
+    command("run", *without_model, "model=cnn", "dtype=float32", "batch_size=16")  # NNPACK's size without oneDNN
     if sys.platform == "darwin":  # more runs than open files
         command("run", *SMALL, f"seed={','.join(map(str, range(300)))}", "--workers", "1")
     command("study", "consensus_distance", "--preset", "smoke")

@@ -94,6 +94,15 @@ def test_it_is_where_the_nll_is_least():
     assert 0.06 < best < 19
 
 
+def test_it_has_all_digits():
+    p, y = np.tile([0.9, 0.1], (4, 1)), np.array([0, 0, 0, 1])  # odds of 9 must become odds of 3
+    assert calibration.fitted_temperature(p, y) == pytest.approx(2, rel=1e-11)
+
+
+def test_probabilities_that_are_nan_have_no_temperature():
+    assert np.isnan(calibration.fitted_temperature(np.full((2, 2), np.nan), np.array([0, 1])))
+
+
 def test_where_all_are_right_or_labels_are_noise_it_ends_at_its_bounds():
     assert calibration.fitted_temperature(P[:2], Y[:2]) == pytest.approx(0.05, rel=1e-3)
     noise = np.array([[0.9, 0.1], [0.9, 0.1]])

@@ -5,6 +5,7 @@ import pickle
 import pytest
 
 import dsgd
+from dsgd.backends.local import LocalBackend
 from dsgd.errors import InputError
 from dsgd.statistics import mean_interval
 from dsgd.study import Key, Measured, Results, grid, parts
@@ -127,8 +128,11 @@ def test_the_table_and_the_figure_have_means_and_intervals(found):
 def test_a_sweep_trains_what_its_folder_lacks(small, tmp_path, monkeypatch):
     runs = grid(lambda lr, seed: small(steps=2, lr=lr, learning_rate="constant", seed=seed), lr=[0.1, 0.3], seed=[0, 1])
     found = dsgd.sweep(runs, tmp_path / "sweep")
-    for key, run in runs.items():
-        assert found[key] == [near(row, rel=1e-13, abs=0) for row in dsgd.train(run).history]  # a stack rounds anew
+    stacked = LocalBackend().train_pack([*runs.values()], [()] * len(runs))
+    for (key, run), result in zip(runs.items(), stacked, strict=True):
+        assert found[key] == result.history
+        # On some CPUs, a stack's products differ from a lone run's in the last bit.
+        assert found[key] == [near(row, rel=1e-13, abs=0) for row in dsgd.train(run).history]
     monkeypatch.setattr("dsgd.backends.local.LocalBackend.train", None)
     monkeypatch.setattr("dsgd.backends.local.LocalBackend.train_pack", None)
     assert dict(dsgd.sweep(runs, tmp_path / "sweep")) == dict(found)

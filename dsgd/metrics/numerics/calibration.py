@@ -6,6 +6,8 @@ All are pure functions of probabilities p (N, classes), float64, and labels y (N
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 import numpy.typing as npt
 
@@ -83,7 +85,7 @@ def tempered(p: Table, temperature: float) -> Table:
 
 
 def fitted_temperature(p: Table, y: Labels) -> float:
-    """Return the temperature T between 0.05 and 20 with the smallest NLL.
+    """Return the temperature T between 0.05 and 20 with the smallest NLL; NaN if the NLL is NaN.
 
     The NLL is convex in 1/T, so it has one minimum. For the mean prediction of an ensemble this is the temperature
     after pooling (Rahaman & Thiery 2021, arXiv 2007.08792).
@@ -100,7 +102,10 @@ def fitted_temperature(p: Table, y: Labels) -> float:
         return float((expected - of_labels).mean())
 
     low, high = TEMPERATURES
-    if not slope(low) > 0:  # also NaN
+    slope_at_low = slope(low)
+    if math.isnan(slope_at_low):
+        return math.nan
+    if slope_at_low <= 0:
         return low
     if slope(high) >= 0:
         return high

@@ -54,6 +54,6 @@ def _option(one: Any) -> str:
 def _default(one: Any) -> str:
     if one.required:
         return "required"
-    if one.secondary_opts:
+    if one.secondary_opts and one.default is not None:
         return f"`{(one.opts if one.default else one.secondary_opts)[0]}`"
     return "" if one.default is None or one.default is False or one.default == "" else f"`{one.default}`"

@@ -56,7 +56,7 @@ def test_the_rival_is_chosen_by_tuning_among_those_that_send_as_much():
     found = made_up(
         {
             "ours": (BASE + 0.05 + NOISE, 100, 0.8, 9),
-            "lucky": (BASE + 0.1, 100, 0.6, 3),
+            "lucky": (BASE + 0.05, 100, 0.6, 3),
             "tuned": (BASE, 105, 0.7, 3),
             "costly": (BASE + 0.1 - NOISE, 200, 0.9, 3),
             "centralized": (BASE + 0.2, 90, 1.0, 3),
@@ -90,6 +90,14 @@ def test_a_winner_needs_a_clear_lead_and_a_failed_run_loses(own, other, winner, 
     found = made_up({"ours": (own, 1, 0, 3), "other": (other, 1, 0, 3)})
     assert found.winner == winner
     assert re.search(words, found.answer), found.answer
+
+
+@pytest.mark.parametrize(("rivals_lead", "sent", "is_named"), [(0, 100, True), (0, 200, False), (0.1, 100, False)])
+def test_the_answer_does_not_hide_a_loss_to_a_baseline_that_tuned_worse(rivals_lead, sent, is_named):
+    methods = {"ours": (BASE + NOISE, 100, 0.8, 3), "tuned": (BASE + rivals_lead, 100, 0.7, 3)}
+    found = made_up(methods | {"stronger": (BASE + 0.2, sent, 0.6, 3)})
+    assert found.rival == "tuned"
+    assert ("ours loses to stronger, which tuned no better" in found.answer) == is_named
 
 
 def test_the_answer_has_the_tables_p_value():

@@ -70,13 +70,18 @@ class Benchmark:
 
     @property
     def answer(self) -> str:
-        """Return the verdict, in at most three sentences."""
+        """Return the verdict, in at most four sentences."""
         rival, best = self.rival, self._ranked[0]
         described = "the best baseline that sends at most 5 % more"
         if not self._sends_as_much(rival):
             described = f"the best baseline, which sends {self._traffic(rival)}"
         sentences = [self._comparison(rival, described, self._scores)]
 
+        # Two tuning seeds can misjudge which baseline is best. The p-values are corrected over all of them.
+        stronger = [name for name in self._ranked if self._sends_as_much(name) and self._lead(name) < 0]
+        if stronger and rival not in stronger:
+            described = "which tuned no better and also sends at most 5 % more"
+            sentences.append(self._comparison(stronger[0], described, self._scores[:1]))
         if self._tuning_scores[best] > self._tuning_scores[rival]:
             described = f"which tuned better and sends {self._traffic(best)}"
             sentences.append(self._comparison(best, described, self._scores[:1]))

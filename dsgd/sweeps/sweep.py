@@ -17,6 +17,7 @@ from dsgd.checks.data_line import data_lines
 from dsgd.checks.listed_rows import listed_rows_lines
 from dsgd.checks.same_graphs import same_graphs_lines
 from dsgd.diagnosis import count_symptoms
+from dsgd.errors import KnobError
 from dsgd.introspection.user_frames import with_short_traceback
 from dsgd.provenance.own_parts import own_parts
 from dsgd.recording.checkpointing import Keeping
@@ -182,7 +183,7 @@ class SweepJob:
         named = with_names(named)
         skipped = {str(key): str(run) for key, run in named.items() if isinstance(run, Exception)}
         runs = {str(key): run for key, run in named.items() if str(key) not in skipped}
-        _warn_of_late_binding(runs)
+        _check_late_binding(runs)
         say(*(f"skipped {label}: {reason}" for label, reason in skipped.items()))
         return cls(runs, {str(key): key for key in named}, skipped, **fields)
 
@@ -261,19 +262,33 @@ def _with_rates(runs: Mapping[Key, Run], configs: Sequence[Mapping[str, Any]]) -
     }
 
 
-def _warn_of_late_binding(runs: Mapping[str, Run]) -> None:
-    """Warn if runs that were made with different functions now have the same, as lambdas over a loop's variable do."""
-    first: dict[tuple[str, str], tuple[str, str]] = {}
+def _check_late_binding(runs: Mapping[str, Run]) -> None:
+    """Find runs that were made with different functions and now have the same, as lambdas over a loop's variable do.
+
+    Runs that differ in another setting only get a warning, since their function may not use the changed value.
+
+    Raises:
+        KnobError: Two such runs differ in nothing else, so that one result would stand under both labels.
+    """
+    groups: dict[tuple[str, str], dict[str, str]] = {}
     for label, run in runs.items():
         # A scheduler's rates are computed when its run is made.
         for part in (one for one in own_parts(run) if isfunction(one.value) and one.place != "learning_rate"):
-            if part.sha256 is None:
-                continue
-            other, was = first.setdefault((part.place, part.read().sha256), (label, part.sha256))
-            if was != part.sha256:
-                warnings.warn(
-                    f"{part.place}: got a function that reads a variable which has changed since the runs were made, "
-                    f"so that {other} and {label} now have the same; bind the value by functools.partial",
-                    stacklevel=5,
-                )
-                return
+            if part.sha256 is not None:
+                groups.setdefault((part.place, part.read().sha256), {})[label] = part.sha256
+
+    got = "got a function that reads a variable which has changed since the runs were made"
+    remedy = "bind the value by functools.partial"
+    doubts = []
+    for (setting, _), digests in groups.items():
+        first = next(iter(digests))
+        if not (others := [label for label in digests if digests[label] != digests[first]]):
+            continue
+        by_other_settings: dict[str, str] = {}
+        for label, digest in digests.items():
+            equal = by_other_settings.setdefault(repr(runs[label]).replace(digest, ""), label)
+            if digests[equal] != digest:
+                raise KnobError(setting, f"{got}, so that {equal} and {label} are one run; expected two: {remedy}")
+        doubts.append(f"{setting}: {got}, so that {first} and {others[0]} now have the same; {remedy}")
+    if doubts:
+        warnings.warn(doubts[0], stacklevel=5)

@@ -15,7 +15,7 @@ from torch import nn
 
 import dsgd
 from dsgd.data import from_torch
-from dsgd.errors import ConfigError, InputError
+from dsgd.errors import ConfigError, InputError, KnobError
 from dsgd.models import own
 from dsgd.provenance import plugins
 from dsgd.provenance.fingerprint import key
@@ -180,8 +180,20 @@ def test_a_variable_that_a_part_reads_counts_and_its_log_does_not(tmp_path, monk
 
 
 @pytest.mark.slow
-def test_a_sweep_warns_of_lambdas_that_share_a_variable(tmp_path):
-    runs = [a_run(model=lambda: Net(eps=eps), steps=1) for eps in (0, 1)]  # noqa: B023  # the mistake under test
+def test_a_sweep_refuses_runs_that_a_shared_variable_has_made_equal(tmp_path):
+    # The lambdas' late binding is the mistake under test.
+    runs = [a_run(model=lambda: Net(eps=eps), steps=1, seed=seed) for eps in (0, 1) for seed in (0, 1)]  # noqa: B023
+    with pytest.raises(KnobError, match=r"^model: .* run=0 and run=2 are one run; .*functools\.partial"):
+        dsgd.sweep(runs, tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+    bound = [a_run(model=partial(Net, eps=eps), steps=1, metrics=["accuracy"]) for eps in (0, 1)]
+    assert len({rows[-1]["test_loss_mean_model"] for rows in dsgd.sweep(bound, tmp_path / "out").values()}) == 2
+
+
+@pytest.mark.slow
+def test_a_sweep_warns_of_a_shared_variable_if_its_runs_differ_otherwise(tmp_path):
+    runs = [a_run(model=lambda: Net(eps=eps), steps=1, seed=eps) for eps in (0, 1)]  # noqa: B023  # may be a mistake
     with pytest.warns(UserWarning, match=r"^model: .*functools\.partial"):
         dsgd.sweep(runs, tmp_path)
 

@@ -337,8 +337,6 @@ def _check_outputs(run: RunSpec, data: DataSet, module: nn.Module, real: RealMod
         raise KnobError("loss", f"got {given}; expected a run without {parts[0]}, or a named loss= in its place")
     if doubt := doubt_of_loss(run, data, loss):
         raise doubt
-    if run.checks.loss and run.checks.loss.warning:
-        warnings.warn(f"loss: {run.checks.loss.warning}", stacklevel=1)
     call = call_for(run, data, module, loss)
     passed: Callable[[nn.Module, Tensor], Tensor] = (
         partial(model_loss_of(run, data, module), call) if of_model else replace(call, layout=OutputLayout())

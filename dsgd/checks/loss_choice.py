@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from dsgd.checks.model_outputs import inspect_outputs
 from dsgd.checks.own_loss import compare_losses
-from dsgd.ensemble.kernels.criteria import BINARY, REGRESSIONS, threshold_of
+from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, REGRESSIONS, threshold_of
 from dsgd.ensemble.kernels.outputs import Activation, ModelOutputs
 from dsgd.errors import KnobError, bad_value
 from dsgd.learning_task.batch_loss import BatchLoss, per_example
@@ -122,11 +122,50 @@ def doubt_of_loss(run: RunSpec, data: DataSet, loss: Loss) -> KnobError | None:
         given = "a model whose logits depend on its labels, and a loss that withholds them from its decoder"
         wanted = "loss='of_model' with labels='tokens' in the reader, or decoder_input_ids in the examples"
         return KnobError("loss", f"got {given}; expected {wanted}")
+    if run.checks.loss and (reason := run.checks.loss.warning):
+        return KnobError("loss", reason)
+    if isinstance(loss, TorchLoss) and (doubt := _doubt_of_padding(loss, data)):
+        return doubt
+    return _doubt_of_probabilities(run, data, loss)
+
+
+def _doubt_of_padding(loss: TorchLoss, data: DataSet) -> KnobError | None:
+    """Return a refusal if torch's loss would leave out or weigh these labels in another way than dsgd does."""
+    if data.targets not in ("classes", "positions"):
+        return None
+    by_position, ignored = data.targets == "positions", loss.setting("ignore_index", IGNORED)
+    if ignored >= 0 and any((part.inspected_labels == ignored).any() for part in (data.train, data.test)):
+        given = f"{loss.of} with ignore_index={ignored}, whose labels would count in the mean loss and the accuracy"
+        wanted = f"the label {IGNORED} at these positions" if by_position else "data without these examples"
+        return KnobError("loss", f"got {given}; expected {wanted}")
+    if by_position and not data.by_token and loss.setting("reduction", "mean") == "mean":
+        counts = (data.train.inspected_labels != IGNORED).sum(axis=1)
+        if counts.min() < counts.max():
+            given = f"{loss.of}, the mean over a batch's tokens, and texts of {counts.min()} to {counts.max()} tokens"
+            wanted = "labels='tokens' in the reader to weigh tokens equally, or reduction='none' to weigh texts equally"
+            return KnobError("loss", f"got {given}; expected {wanted}")
+    return None
+
+
+def _doubt_of_probabilities(run: RunSpec, data: DataSet, loss: Loss) -> KnobError | None:
+    """Return a refusal if outputs in [0, 1] would be taken for logits unasked."""
+    outputs = _outputs_of(run, data)
     says_logits = isinstance(run.loss, CrossEntropy | BinaryCrossEntropy) and run.loss.outputs == "logits"
-    if _outputs_of(run, data).changes_in_evaluation and data.criterion not in REGRESSIONS and not says_logits:
+    if outputs.changes_in_evaluation and data.criterion not in REGRESSIONS and not says_logits:
         given = "a model that returns logits in training mode and probabilities in evaluation mode"
         wanted = f"logits in both; loss={_entropy_name(run, data)} with loss.outputs=logits accepts wrong test losses"
         return KnobError("loss", f"got {given}; expected {wanted}")
+    if isinstance(run.loss, OfTask) and isinstance(loss, CrossEntropy) and not outputs.normalized:
+        return KnobError(
+            "loss",
+            "got outputs in [0, 1] that do not sum to 1 over the classes, as after a sigmoid, so dsgd cannot tell "
+            "which loss fits; expected logits, or loss='cross_entropy' to take them for logits; to normalize them, "
+            """say loss={"name": "cross_entropy", "outputs": "probabilities"}""",
+        )
+    takes_logits = isinstance(loss, CrossEntropy) and loss.outputs == "logits"
+    if isinstance(run.pretraining, Pretrained) and outputs.kind == "probabilities" and not takes_logits:
+        given = "a model that returns probabilities, which pre-training would take for logits"
+        return KnobError("pretraining", f"got {given}; expected logits or log-probabilities")
     return None
 
 
@@ -138,14 +177,6 @@ def check_outputs_fit(run: RunSpec, data: DataSet, loss: Loss) -> None:
         raise KnobError("loss.outputs", f"got {got}; expected loss.outputs=auto")
     if outputs.item is not None and not outputs.others_are_none:
         _warn(f"model: got several outputs; dsgd trains on item {outputs.item!r} alone, whose shape fits the labels")
-    if isinstance(run.loss, OfTask) and isinstance(loss, CrossEntropy) and not outputs.normalized:
-        _warn(
-            "loss: got outputs in [0, 1] that do not sum to 1 over the classes, as after a sigmoid. dsgd cannot tell "
-            "which loss fits, and takes them for logits; to normalize them, say "
-            """loss={"name": "cross_entropy", "outputs": "probabilities"}"""
-        )
-    if isinstance(run.pretraining, Pretrained) and outputs.kind == "probabilities":
-        _warn("pretraining: got a model that returns probabilities, which pre-training takes for logits; return logits")
     if (taken := _outputs_taken(loss)) and outputs.kind not in taken and run.checks.outputs:
         name = _entropy_name(run, data)
         _warn(f"loss: got a loss of {WORDS[taken[0]]}, but the model returns {WORDS[outputs.kind]}; say loss={name!r}")

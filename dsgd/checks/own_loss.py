@@ -119,9 +119,11 @@ def _own_unless_same(
     """Choose between two losses that both work: the module's, unless it has another shift or equals the task's."""
     x, y = batches[0]
     if trial_passes.expects_other_shift(data, network, own, x, y):
-        only_shifts = _agrees(network, own, x, y, tolerance=math.inf)
-        warning = "dsgd trains on the task's loss, since the model's expects another shift; its further terms need "
-        return LossComparison(warning="" if only_shifts else warning + trial_passes.fitting_shift(own))
+        if _agrees(network, own, x, y, tolerance=math.inf):  # the shift is the only difference
+            return LossComparison()
+        given = "a model whose own loss has a further term, and would shift these labels twice or never"
+        wanted = f"{trial_passes.fitting_shift(own)}; to train without that term, say loss='cross_entropy'"
+        return LossComparison(warning=f"got {given}; expected {wanted}")
     if all(_agrees(network, own, *batch, trial_passes.tolerance(network.module)) for batch in batches):
         return LossComparison()
     own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)

@@ -225,8 +225,6 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
             name,
             f"of_task: these data have the loss {data.criterion}, no cross-entropy; classes must be integers",
         )
-    if isinstance(loss, TorchLoss):
-        _warn_of_padding(loss, data)
     if (binary := threshold_of(loss) is not None) and (largest := data.train.inspected_labels.max()) > 1:
         found = f"got {name} and labels up to {largest:g}; expected at most 1: divide masks of bytes by 255"
         if data.targets != "numbers":
@@ -259,26 +257,3 @@ def check_loss(loss: Loss, data: DataSet, softened: bool = False) -> None:
 
 def _sum_to_one(data: DataSet) -> bool:
     return bool((abs(data.train.y[0].reshape(data.label_shape).sum(axis=0) - 1) < SUM_TOLERANCE).all())
-
-
-def _warn_of_padding(loss: TorchLoss, data: DataSet) -> None:
-    """Warn if torch's loss would leave out or weigh these labels in another way than dsgd does."""
-    if data.targets not in ("classes", "positions"):
-        return
-    by_position, ignored = data.targets == "positions", loss.setting("ignore_index", IGNORED)
-    if ignored >= 0 and any((part.inspected_labels == ignored).any() for part in (data.train, data.test)):
-        remedy = f"give these positions the label {IGNORED}" if by_position else "leave these examples out"
-        warnings.warn(
-            f"loss: got {loss.of} with ignore_index={ignored}; such labels still count in the means of the loss, the "
-            f"accuracy and the perplexity: {remedy}",
-            stacklevel=2,
-        )
-    if by_position and not data.by_token and loss.setting("reduction", "mean") == "mean":
-        counts = (data.train.inspected_labels != IGNORED).sum(axis=1)
-        if counts.min() < counts.max():
-            warnings.warn(
-                f"loss: got {loss.of} with reduction='mean', in torch the mean over a batch's tokens, and texts of "
-                f"{counts.min()} to {counts.max()} tokens; dsgd weighs each text equally: read the data "
-                "with labels='tokens' to weigh tokens, or accept that by reduction='none'",
-                stacklevel=2,
-            )

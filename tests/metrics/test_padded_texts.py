@@ -1,4 +1,4 @@
-"""Texts of several lengths: the perplexity is that of a token, and a torch loss with another mean causes a warning."""
+"""Texts of several lengths: the perplexity is that of a token, and a torch loss with another mean is refused."""
 
 import warnings
 
@@ -16,11 +16,11 @@ FULL = X % 5 + 1
 PADDED = FULL.where(torch.arange(5) <= torch.arange(8)[:, None], -100)
 
 
-def trained(y, **settings):
+def trained(y, labels="auto", **settings):
     texts = list(zip(X, y, strict=True))
     model = nn.Sequential(nn.Embedding(6, 4), nn.Linear(4, 6))
     run = {"n": 3, "batch_size": 2, "steps": 2, "dtype": "float64", "metrics": ["perplexity"]}
-    return dsgd.train(task=from_torch(texts, texts, 6), model=model, **run, **settings)
+    return dsgd.train(task=from_torch(texts, texts, 6, labels=labels), model=model, **run, **settings)
 
 
 @pytest.mark.slow
@@ -44,16 +44,19 @@ def test_a_large_vocabulary_passes_in_smaller_parts_with_the_same_result(monkeyp
 
 
 @pytest.mark.slow
-def test_the_mean_of_torch_causes_a_warning_only_where_it_is_another():
-    with pytest.warns(UserWarning, match="^loss: .*1 to 5 tokens.*labels='tokens'"):
+def test_the_mean_of_torch_is_refused_only_where_it_is_another():
+    with pytest.raises(ValueError, match=r"^loss: .*1 to 5 tokens.*labels='tokens'"):
         trained(PADDED, loss=cross_entropy)
     with warnings.catch_warnings(action="error"):
         trained(FULL, loss=nn.CrossEntropyLoss())
         trained(PADDED, loss=nn.CrossEntropyLoss(reduction="none", ignore_index=0))
+        result = trained(PADDED, labels="tokens", loss=cross_entropy)
+    in_torch = cross_entropy(result.model()(X).mT, PADDED)
+    assert result.measure("accuracy")["test_loss_mean_model"] == pytest.approx(in_torch.item(), rel=1e-12)
 
 
 def test_ignore_index_leads_to_labels_that_do_not_count():
     with pytest.raises(ValueError, match="ignore_index=0; expected labels of -100"):
         dsgd.Run(loss=nn.CrossEntropyLoss(ignore_index=0))
-    with pytest.warns(UserWarning, match="ignore_index=0.*-100"):
+    with pytest.raises(ValueError, match=r"ignore_index=0.*-100"):
         trained(PADDED.clamp(min=0), loss=nn.CrossEntropyLoss(ignore_index=0, reduction="none"))

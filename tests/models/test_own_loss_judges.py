@@ -99,12 +99,16 @@ NUMBERS = {"read": {"labels": "numbers"}}
         (Language(shifts=True), REVERSED, {}, own, None),
     ],
 )
-def test_the_run_takes_the_right_loss_and_reports_a_difference(model, rows, settings, judge, said):
+def test_the_run_takes_the_right_loss_and_drops_a_term_only_on_request(model, rows, settings, judge, said):
+    if said:
+        with pytest.raises(dsgd.errors.UserError, match=f"^loss: .*further term.*{said}"):
+            beside_plain_loop(filled(model), rows, judge, **settings)
+        settings = settings | {"loss": "cross_entropy"}
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         _, gap = beside_plain_loop(filled(model), rows, judge, **settings)
     assert gap < 1e-5
-    assert [said in str(one.message) for one in caught] == [True] * bool(said)
+    assert not caught
 
 
 @pytest.mark.slow

@@ -11,7 +11,9 @@ from torch.nn import functional
 import dsgd
 from dsgd.checks import loss_choice
 from dsgd.checks.module_check import check_of
+from dsgd.data import from_torch
 from dsgd.errors import ConfigError, InputError
+from dsgd.learning_task.pretraining import Pretrained
 from dsgd.recording.stored.migrations import FITTING_LOSS
 from tests.helpers.outputs import CASES, LABELS, Ends, Focal, Ids, X, run_of
 from tests.helpers.waiting import DEADLINE
@@ -89,7 +91,6 @@ class SoftmaxInEvaluation(Ends):
 @pytest.mark.parametrize(
     ("model", "labels", "loss", "said"),
     [
-        (partial(Ends, 2, lambda z: (z / 50).sigmoid()), "binary", "of_task", "cannot tell which loss fits"),
         (partial(Ends, 3, nn.Softmax(1)), "classes", nn.CrossEntropyLoss(), "loss of logits, but .* probabilities"),
         (partial(Ends, 3), "classes", nn.NLLLoss, "loss of log-probabilities, but .* logits"),
         (partial(Ends, 1, torch.sigmoid), "binary", nn.BCEWithLogitsLoss(), "loss='binary_cross_entropy'"),
@@ -165,6 +166,26 @@ def test_probabilities_in_evaluation_alone_are_refused_unless_the_outputs_are_na
     torch.testing.assert_close(found.params, dsgd.train(run_of(partial(Ends, 3), LABELS["classes"], steps=1)).params)
 
 
+@pytest.mark.slow
+def test_sigmoids_for_exclusive_classes_are_refused_unless_the_loss_is_named():
+    with pytest.raises(ValueError, match=r"^loss: .*cannot tell which loss fits.*loss='cross_entropy'"):
+        dsgd.train(run_of(partial(Ends, 2, lambda z: (z / 50).sigmoid()), LABELS["binary"]))
+    assert_as_in_pytorch(Ends(3, torch.sigmoid), LABELS["classes"], functional.cross_entropy, loss="cross_entropy")
+
+
+@pytest.mark.slow
+def test_pre_training_refuses_probabilities_and_takes_their_logarithms():
+    pairs = [*zip(X, LABELS["classes"], strict=True)]
+    start = Pretrained(from_torch(pairs, pairs), steps=5, batch_size=4)
+
+    def params(case):
+        return dsgd.train(run_of(partial(Ends, 3, CASES[case][2]), LABELS["classes"], pretraining=start)).params
+
+    with pytest.raises(ValueError, match=r"^pretraining: .*probabilities.*expected logits or log-probabilities"):
+        params("softmax")
+    torch.testing.assert_close(params("log-softmax"), params("logits"))
+
+
 def test_a_loss_with_parameters_is_refused_unless_they_are_frozen():
     loss = Focal()
     loss.centres = nn.Parameter(torch.zeros(3))
@@ -226,6 +247,19 @@ def test_a_folder_on_the_wrong_loss_opens_with_a_warning_and_does_not_continue(c
 
     with pytest.raises(ConfigError, match=f"{fault}.*pretraining=saved"):
         dsgd.train(replace(run, steps=6), out=folder, resume=True)
+
+
+@pytest.mark.slow
+def test_a_folder_with_a_loss_that_is_refused_opens_with_a_warning(tmp_path, monkeypatch):
+    model = partial(Ends, 3, torch.sigmoid)
+    run = run_of(model, LABELS["classes"])
+    with monkeypatch.context() as patch:
+        patch.setattr(loss_choice, "_doubt_of_probabilities", lambda *_: None)
+        trained = dsgd.train(replace(run), out=tmp_path / "old")
+    forget_corrections(tmp_path / "old", "doubtful losses are refused", release="0.7.0")
+    with pytest.warns(UserWarning, match="its loss did not fit its model"):
+        loaded = dsgd.load(tmp_path / "old", model=model, task=run.task)
+    torch.testing.assert_close(loaded.model()(X), trained.model()(X))
 
 
 @pytest.mark.slow

@@ -25,15 +25,14 @@ def shortened(command):
 def test_the_examples_print_the_rows_that_readme_shows(dsgd_command, capsys, monkeypatch):
     monkeypatch.setattr("dsgd.sam_equivalence.plan.MOST_LANCZOS_STEPS", 3)
     with warnings_as_errors("README.md", "short"):
-        table, accuracy, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
+        table, accuracy, verdict, equivalence = readme.follow_in_process(dsgd_command, capsys, shortened)
     shown, printed = table
     assert readme.missing_lines(shown.replace("(GB)", "(MB)"), printed, rel=inf) == []
     assert readme.missing_lines(*accuracy) == []
 
-    shown, printed = equivalence
-    rows = shown.partition("\n\n")[2]  # a few steps give other sentences
-    assert rows
-    assert readme.missing_lines(rows, printed, rel=inf) == []
+    # Fewer runs and steps give other numbers, and the equivalence another outcome.
+    for (shown, printed), words in (verdict, 20), (equivalence, 4):
+        assert printed.split()[:words] == shown.split()[:words]
 
 
 def test_readme_has_at_most_900_words():

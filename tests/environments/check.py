@@ -102,12 +102,12 @@ def check_wheel():
 
 def check_readme():
     outputs = README["follow"](partial(run, may_warn=False), partial(run_python, may_warn=False))
-    assert len(outputs) == 3, outputs
+    assert len(outputs) == 4, outputs
     for shown, printed in outputs:
         assert README["missing_lines"](shown, printed) == [], f"README shows\n{shown}got\n{printed}"
     on_ray = run_python(LOAD_RAY_RUN)
     assert README["missing_lines"](outputs[1][0], on_ray) == [], on_ray
-    return "README's three examples print what it shows"
+    return "README's examples print what it shows"
 
 
 def check_dropout():

@@ -30,7 +30,7 @@ def smallest(command):
 @pytest.mark.thorough
 @pytest.mark.usefixtures("own_parts", "undrawn", "short_lanczos")
 def test_the_examples_of_the_readme(gpu, dsgd_command, capsys):
-    _, (shown, printed), _ = readme.follow_in_process(dsgd_command, capsys, smallest)
+    _, (shown, printed), *_ = readme.follow_in_process(dsgd_command, capsys, smallest)
     assert words_of(printed) == words_of(shown)
     assert gpu.launches
 

@@ -58,6 +58,9 @@ def shortened(command):
     """Return a command in one process, with a few steps and seeds unless it is the single run of README's model."""
     if "backend=ray" in command or "dsgd.train(" in command:
         return re.sub(r" backend\S+", "", command)
+    if "dsgd.benchmark(" in command:
+        fewer = 'baselines=["exact_diffusion"], search={"lr": [0.004, 0.007], "momentum": [0.9]}, widen=0, seeds=4'
+        return command.replace("dsgd.benchmark(run,", f"dsgd.benchmark(run, {fewer},")
     command = re.sub(r"seed=\S+", "seed=0,1", command)
     if command.startswith("dsgd equivalence"):
         command = command.replace("--batches 128,1024", "--batches 36,72")

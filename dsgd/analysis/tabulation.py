@@ -593,7 +593,9 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
     if counts != {grid.usual}:
         runs += " unless a cell gives another number"
     if layout.is_list:
-        notes = [f"Means over runs{SAID[layout.spread]}. Diverged runs do not count."]
+        notes = [f"Means over runs{SAID[layout.spread]}."]
+        if any(map(diverged, chain.from_iterable(grid.histories.values()))):
+            notes[0] += " Diverged runs do not count."
     elif counts == {1}:
         notes = [f"Each number is that of one {'seed' if grid.averaged else 'run'}."]
     else:
@@ -602,7 +604,6 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
         )
         notes = [f"Means over {runs if grid.usual > 1 else 'runs'}{said}."]
     marks = {
-        "A number without ± is the same in all its runs.": any(entry.half == 0 for entry in numbers),
         "A target counts from the first measurement that reaches it.": any(one.target for one in outcomes),
         ESTIMATED: is_estimated(grid.histories, outcomes),
         "(k of n): the mean of k runs; the others diverged, or have no such number.": any(

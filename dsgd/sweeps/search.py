@@ -99,7 +99,7 @@ class Search:
                 tried = [self.fixed_in(line)[name] for line in lines[arm]]
                 others = [choices[line] for line in lines[arm] if self.fixed_in(line)[name] != value]
                 is_at_open_end = value != 0 and value in (min(tried), max(tried))  # as for a grid that dsgd widens
-                if is_at_open_end and name not in closed and not _is_tied(choices[best], others):
+                if others and is_at_open_end and name not in closed and not _is_tied(choices[best], others):
                     yield f"{name}: the value {value:g} is at an end of those tried{named}; try values beyond it"
 
 

@@ -115,6 +115,12 @@ def test_missing_and_diverged_runs_are_visible_and_never_best():
     assert "2 of 3" in made.csv()
 
 
+@pytest.mark.parametrize("last", [0.7, None])
+def test_a_list_mentions_diverged_runs_only_if_it_has_one(last):
+    notes = results({("a", "ring"): [0.9, 0.8, last], ("b", "ring"): [0.7] * 3}).tabulate().notes
+    assert ("Diverged runs do not count." in notes[0]) == (last is None)
+
+
 def test_the_best_is_sought_where_and_in_the_direction_asked():
     found, crossed = results(), {"rows": "method", "columns": "graph"}
     assert bold(found.tabulate(**crossed, minimize=ACCURACY)) == [(0, 2), (1, 1)]

@@ -173,6 +173,15 @@ def test_bad_arguments_are_refused_before_training(options, message, tmp_path):
 
 
 @pytest.mark.slow
+def test_one_value_fixes_a_setting_and_is_no_end_of_a_grid(tmp_path, recwarn):
+    search = {"momentum": [0.3], "algorithm.decay": [0.2]}
+    run = CONVEX.with_settings(algorithm="qg_dsgdm")
+    found = dsgd.benchmark(run, baselines=["consensus"], search=search, widen=0, seeds=2, out=tmp_path)
+    assert found.results.result(run="qg_dsgdm", seed=2).run.algorithm == QgDsgdm(momentum=0.3, decay=0.2)
+    assert not [warning for warning in recwarn if "algorithm.decay: " in str(warning.message)]
+
+
+@pytest.mark.slow
 def test_a_baseline_as_the_users_method_differs_from_itself_by_exactly_0(tmp_path):
     run = CONVEX.with_settings(algorithm="exact_diffusion")
     found = dsgd.benchmark(run, baselines=["consensus", "exact_diffusion"], out=tmp_path, **QUICK)

@@ -124,9 +124,9 @@ def _algorithm_name(algorithm: Any) -> str:
 
 
 def _values_to_try(name: str, given: Any) -> list[float]:
-    """Check the values of a searched setting. A single momentum fixes it."""
-    is_fixed = name == MOMENTUM and isinstance(given, list | tuple) and len(given) == 1
-    values = [*given] if is_fixed else checked_values(name, given)
+    """Check the values of a searched setting. A single number fixes it, except for the learning rate."""
+    is_single = isinstance(given, list | tuple) and len(given) == 1 and isinstance(given[0], Real)
+    values = [*given] if is_single and name not in RATES else checked_values(name, given)
     if name == MOMENTUM and not all(isinstance(value, Real) and 0 <= float(value) < 1 for value in values):
         raise bad_value(name, given, "numbers from 0 to below 1")
     return values

@@ -25,10 +25,11 @@ class Kind:
 
 
 SAME = "  # with the same other arguments"
+TUNE = "dsgd.tune(..., out={!r})  # or dsgd.benchmark, with the same other arguments"
 KINDS = {
     "study": Kind("dsgd.study.runner:StudyJob", "study", own_files=("study.json", "runs.jsonl")),
     "sweep": Kind("dsgd.sweeps.sweep:SweepJob", "run", "dsgd.sweep(runs, out={!r})", shared=True),
-    "tuning": Kind("dsgd.sweeps.tuning_job:TuningJob", "tune", "dsgd.tune(..., out={!r})" + SAME, "tuning", True),
+    "tuning": Kind("dsgd.sweeps.tuning_job:TuningJob", "tune", TUNE, "tuning", True),
     "equivalence": Kind(
         "dsgd.sam_equivalence.measure:EquivalenceJob", "equivalence", "dsgd.equivalence(run, out={!r})" + SAME
     ),

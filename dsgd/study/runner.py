@@ -327,11 +327,14 @@ def _trained(job: StudyJob, runs: Mapping[Any, Run], trainer: Trainer) -> tuple[
     """Train the missing runs; return the folders of all runs and the number trained."""
     from dsgd.data.download import with_download
     from dsgd.sweeps.placement import place
+    from dsgd.sweeps.stopping_callbacks import stop_digest
 
     if job.download:  # for data that the settings do not name
         runs = {label: with_download(run) for label, run in runs.items()}
     keys = {str(label): label for label in runs}
-    placed = place(trainer.kept.folder, {text: runs[label] for text, label in keys.items()}, keys)
+    by_text = {text: runs[label] for text, label in keys.items()}
+    stop_digests = {text: stop_digest(trainer.kept.observers(text)) for text in keys}
+    placed = place(trainer.kept.folder, by_text, keys, stop_digests=stop_digests)
     marking = {"study": study_name(job.study)}
     if trainer.kept.command:
         marking["command"] = shlex.join(trainer.kept.command[:-2])  # without --out, since the folder may move

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain
 from numbers import Real
 from pathlib import Path
@@ -37,6 +38,7 @@ from dsgd.storage.stored_evaluation import AUTO
 from dsgd.sweeps.catalog import related_requests
 from dsgd.sweeps.network_copies import folder_name
 from dsgd.sweeps.results.run_store import LENGTHS, read_requests, settings_text
+from dsgd.sweeps.stopping_callbacks import has_other_callbacks
 from dsgd.training.run import Run, derive
 
 SHORT = 8  # characters of the digest in a folder's name that begins with the run's settings
@@ -46,12 +48,16 @@ FIRST_TRAIN_SIZE = 100_000  # the most windows that dsgd 0.7 took of a file
 
 @dataclass(frozen=True)
 class Placed:
-    """Requested runs with their folders, both by label, and the `earlier` requests that may concern them."""
+    """Requested runs with their folders, both by label, and the `earlier` requests that may concern them.
+
+    `stop_digests` identify each run's stopping callbacks as they were before any training.
+    """
 
     runs: Mapping[str, Run]
     folders: Mapping[str, Path]
     request: Request
     earlier: Sequence[Request]
+    stop_digests: Mapping[str, str] = field(default_factory=dict)
 
     def with_unsupported(self, reasons: Mapping[str, str], keys: Mapping[str, object]) -> Placed:
         """Add the combinations that were skipped, with their reasons and keys by label."""
@@ -64,6 +70,7 @@ def place(
     runs: Mapping[str, Run],
     keys: Mapping[str, object] | None = None,
     prefixes: Mapping[str, str] | None = None,
+    stop_digests: Mapping[str, str] | None = None,
     **request: Any,
 ) -> Placed:
     """Return the runs with their folders; equal runs share one. This writes nothing.
@@ -73,6 +80,7 @@ def place(
         runs: The runs by their labels.
         keys: The `Key` or the name of each run. Runs with other values of a swept setting never replace each other.
         prefixes: The readable beginning of each new folder's name.
+        stop_digests: The digest of each run's stopping callbacks.
         request: Further fields of the `Request`.
 
     Raises:
@@ -104,7 +112,9 @@ def place(
             same = [name for name in same if taken.setdefault(name, entry.digest) == entry.digest]
         if same and own[label] not in same:
             own[label] = min(same, key=len)
-    folders = distinct_folders(runs, {label: folder / "runs" / name for label, name in own.items()})
+    stop_digests = stop_digests or {}
+    preferred = {label: folder / "runs" / name for label, name in own.items()}
+    folders = distinct_folders(runs, preferred, partial(has_other_callbacks, stop_digests))
     for label, entry in entries.items():
         entries[label] = replace(entry, name=folders[label].name, key=plain_settings(keys[label]) if keys else {})
     inputs = sorted({file for run in runs.values() for file in run.inputs()})
@@ -116,7 +126,7 @@ def place(
         named=request.get("named") or names_in((keys or {}).values()),
         tuned=request.get("tuned") or _tuned_values(runs, keys or {}),
     )
-    return Placed(runs, folders, Request([*entries.values()], **request), earlier)
+    return Placed(runs, folders, Request([*entries.values()], **request), earlier, stop_digests)
 
 
 def _has_earlier_defaults(entry: Entry) -> bool:

@@ -6,6 +6,7 @@ import shlex
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, cast
@@ -32,6 +33,7 @@ from dsgd.sweeps.results.by_name import ResultsByName
 from dsgd.sweeps.results.results import Key, Results
 from dsgd.sweeps.results.run_store import SWEEP, read_contents
 from dsgd.sweeps.settings_grid import runs_by_name, runs_of, split_arguments
+from dsgd.sweeps.stopping_callbacks import stop_digest
 from dsgd.sweeps.trainer import Execution
 from dsgd.sweeps.upgrade import index_old_runs
 from dsgd.training.costs.workload import workloads
@@ -116,11 +118,16 @@ def sweep(
         named = {Key(seed=run.seed): run for run in named.values()}
     job = SweepJob.of(named, keyed=bool(settings) or not is_list, accepts_divergence=accepts_divergence)
     shared = () if callable(observers) else as_observers(observers)
+
+    @cache  # the callbacks that choose a run's folder must be those that it trains with
+    def observers_of(label: str) -> Sequence[Observer]:
+        return as_observers(observers(job.keys[label])) if callable(observers) else shared
+
     execution = Execution(
         backend=named_backend(backend),
         workers=workers,
         keeping=Keeping(checkpoint_every, checkpoint_minutes=checkpoint_minutes, final_state_mb=final_state_mb),
-        observers=lambda label: observers(job.keys[label]) if callable(observers) else shared,
+        observers=observers_of,
         track=track,
         shows_progress=progress,
         storage=storage,
@@ -190,10 +197,10 @@ class SweepJob:
     def samples(self) -> Iterable[Run]:
         return {repr(replace(run, seed=0)): run for run in self.runs.values()}.values()
 
-    def place(self, folder: Path, command: Sequence[str] = ()) -> Placed:
+    def place(self, folder: Path, command: Sequence[str] = (), stop_digests: Mapping[str, str] | None = None) -> Placed:
         """Return the runs with their folders. This writes nothing."""
         request = {"command": shlex.join(command), **self.request}
-        placed = place(folder, self.runs, self.keys if self.keyed else None, self.prefixes, **request)
+        placed = place(folder, self.runs, self.keys if self.keyed else None, self.prefixes, stop_digests, **request)
         return placed.with_unsupported(self.unsupported, self.keys)
 
     def remarks(self) -> list[str]:
@@ -204,7 +211,8 @@ class SweepJob:
     def conduct(self, trainer: Trainer) -> Swept:
         say(*data_lines(self.runs.values() if self.prefixes else ()), *self.remarks())
         folder = trainer.kept.folder
-        placed = self.place(folder, trainer.kept.command)
+        stop_digests = {label: stop_digest(trainer.kept.observers(label)) for label in self.runs}
+        placed = self.place(folder, trainer.kept.command, stop_digests)
         if self.prefixes and not trainer.kept.resumed_by:  # only the command's sweep has a table in a file
             (folder / INDEX).mkdir(parents=True, exist_ok=True)  # first, so that other jobs know it for a sweep's
             index_old_runs(folder, placed.earlier)  # before the file below is replaced

@@ -193,8 +193,6 @@ class KeptRuns(Execution):
             say(f"warning: {contents.reason}; {label} is trained again")
             if contents.is_config_damaged:  # a resume would keep that file
                 shutil.rmtree(folders[label])
-        if stopped := len(inventory.stopped):
-            say(f"a callback has stopped {stopped} of the runs earlier; for another callback, use a new folder")
         say(*(start_from_shorter(inventory.placed, trained) if _takes_checkpoints(self.backend) else ()))
         warn_of_reuse(self.folder, {copied.get(label, folders[label]): run for label, run in runs.items()})
         if mirror := mirror_of(self.folder):
@@ -252,7 +250,12 @@ class KeptRuns(Execution):
             )
             observers = (*missing[label], meter)
             return Listeners(
-                self.track, observers, progress=False, in_python=not self.is_command, names=self._names(label)
+                self.track,
+                observers,
+                progress=False,
+                in_python=not self.is_command,
+                names=self._names(label),
+                stop_digest=placed.stop_digests.get(label, ""),
             )
 
         def member(label: str) -> Member:
@@ -405,7 +408,6 @@ class _Inventory:
     Attributes:
         missing: The folders that hold no usable result.
         damaged: The contents of the damaged ones.
-        stopped: The labels of the runs that a callback has stopped earlier, and that count as finished.
     """
 
     def __init__(self, placed: Placed, observers: Mapping[str, Sequence[Observer]]) -> None:
@@ -418,20 +420,17 @@ class _Inventory:
         }
         self._configs = {entry.label: entry.config for entry in placed.request.entries}
         self.damaged: dict[str, Contents] = {}
-        self.stopped: list[str] = []
         self.missing = {label: path for label, path in self.folders.items() if not self._is_done(path, label)}
 
     def _is_done(self, path: Path, label: str) -> bool:
-        """Return True if a folder holds a result for this label's run. Note if the run is damaged or stopped."""
+        """Return True if a folder holds a result for this label's run. Note if the run is damaged."""
         contents = read_contents(path, config=self._configs[label])
         if contents.state == "damaged" and path == self.folders[label]:
             if contents.may_be_intact:
                 raise ConfigError(contents.reason)
             self.damaged[label] = contents
-        if contents.reason == BY_CALLBACK:
-            if not stop_hooks(self._observers[label]):
-                return False
-            self.stopped.append(label)
+        if contents.reason == BY_CALLBACK and not stop_hooks(self._observers[label]):
+            return False
         return contents.state in RESULTS and not self.has_other_data(contents.summary, label)
 
     def has_other_data(self, summary: Mapping[str, Any], label: str) -> bool:

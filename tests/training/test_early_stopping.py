@@ -5,6 +5,7 @@ import math
 import pickle
 import signal
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -160,6 +161,26 @@ def test_the_runs_of_a_sweep_stop_early(tmp_path):
     for observers, step in (([StopAt(2)], 2), ([], 6)):  # without the callback, its runs train on
         found = dsgd.sweep(runs, out=tmp_path, observers=observers)
         assert [rows[-1]["step"] for rows in found.values()] == [step, step]
+
+
+class StopsFrom:
+    def __init__(self, step):
+        self.step = step
+
+    def stop_training(self, row):
+        return row["step"] >= self.step
+
+
+@pytest.mark.slow
+def test_a_sweep_reuses_only_runs_with_the_same_stopping_callback(tmp_path):
+    run = dsgd.Run(model="linear", n=4, steps=8, measure_every=2)
+    for step, is_new in ((99, True), (2, True), (6, True), (4, True), (2, False), (99, False)):
+        steps = []
+        observers = [StopsFrom(step), SimpleNamespace(stepped=steps.append)]
+        found = dsgd.sweep(run, seed=[0], out=tmp_path, observers=observers)
+        for results in (found, dsgd.load_runs(tmp_path)):
+            assert [rows[-1]["step"] for rows in results.values()] == [min(step, 8)]
+        assert bool(steps) == is_new
 
 
 def test_the_progress_ends_at_the_stop():

@@ -44,6 +44,7 @@ SECONDS = "simulated_seconds"
 COSTS = {"steps": "step", "bytes": "bytes_sent", "seconds": SECONDS}  # the columns of what a target costs
 FLOAT32 = 1e-6  # relative; 324 of 360 correct are recorded as 0.89999998, and have reached 0.9
 LEVEL = 0.95
+OF_TWIN = re.compile(r"(.+_)(?:generalization_gap|perplexity)")  # each evaluated twin has one of these columns
 WRITTEN = re.compile(r"(?:([^\s<>=]+) *([<>]?)= *)?(-?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?) *(%?)")
 
 
@@ -183,7 +184,8 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
         runs: Histories, of which one must have the column.
 
     Raises:
-        InputError: The value is no number or impossible, the direction is unknown, or no run has the column.
+        InputError: The value is no number or impossible, the direction is unknown, no run has the column, or one has
+            only estimated it.
     """
     sign, number = 0, value
     if isinstance(value, str):
@@ -203,21 +205,29 @@ def target_of(column: str, value: float | str, runs: Sequence[Sequence[Row]] = (
     if not (sign := sign or known.better):
         wanted = f"'{column} >= {finite:g}' or '{column} <= {finite:g}', since its name does not say which is better"
         raise bad_value("target", value, wanted)
-    warn_if_coarse(runs, column)
+    check_curve(runs, column)
     return Target(column, sign, finite)
 
 
-def warn_if_coarse(runs: Collection[Sequence[Row]], column: str) -> None:
-    """Warn of a target on a column that a run has only estimated, or has measured only at the end."""
+def check_curve(runs: Collection[Sequence[Row]], column: str) -> None:
+    """Raise InputError if a run has only estimated a target's column. Warn if one has measured it only at the end."""
+    for rows in runs:
+        if has_estimates(rows, column) and _is_evaluated(rows[0], column):
+            got = f"{column}, whose curve is an estimate on a sample"
+            raise InputError(f"target: got {got}; expected an exact curve: {how_to_measure(rows, column)}")
     for rows in runs:
         if is_only_final(rows, column):
             finding = "was measured only at the end, so its cost is that of the whole run"
-        elif has_estimates(rows, column):
-            finding = "was estimated on a sample, so a run may seem to reach the target and never do"
-        else:
-            continue
-        warnings.warn(f"target: {column} {finding}; {how_to_measure(rows, column)}", stacklevel=1)
-        return
+            warnings.warn(f"target: {column} {finding}; {how_to_measure(rows, column)}", stacklevel=1)
+            return
+
+
+def _is_evaluated(row: Row, column: str) -> bool:
+    """Return True for a column of `accuracy` or `token_loss`, and False for a custom one such as ema_test_accuracy."""
+    if column.endswith(("_mean_model", "_replicas_mean", "_replicas_worst")):
+        return True
+    twins = [found[1] for name in row if (found := OF_TWIN.fullmatch(name))]
+    return column.startswith(tuple(twins))
 
 
 def is_only_final(rows: Sequence[Row], column: str) -> bool:

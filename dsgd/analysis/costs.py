@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dsgd.analysis.outcomes import Outcome, goal_in_print, in_print, outcome
 from dsgd.reports.digits import PLAIN, Unit, bytes_unit
 from dsgd.reports.paper_table import Entry
-from dsgd.result_columns import UNITS, has_estimates
+from dsgd.result_columns import UNITS
 from dsgd.targets import COSTS, Cost, Median, Target, median_of, target_of
 
 if TYPE_CHECKING:
@@ -24,7 +24,6 @@ Seeds = Sequence[Sequence["History"]]  # the runs of each seed
 SPENT = (*COSTS, *COSTS.values(), *UNITS)  # the names of what a target can cost
 NAMES = {"step": "steps", **UNITS, "bytes_sent": "bytes"}
 DIGITS = 3
-ESTIMATED = "The target's column is an estimate on a sample, so an exact evaluation may miss the target."
 
 
 def with_targets(
@@ -119,12 +118,6 @@ def _rounded(value: float, down: bool = False) -> str:
     return f"{math.floor(value * 10**decimals + 1e-9) / 10**decimals if down else value:.{decimals}f}"
 
 
-def is_estimated(cells: Mapping[Any, Sequence[History]], outcomes: Sequence[Outcome]) -> bool:
-    """Return True if some run has only estimated the column of a target."""
-    columns = [one.target.column for one in outcomes if one.target]
-    return any(has_estimates(rows, column) for column in columns for runs in cells.values() for rows in runs)
-
-
 def notes_on[Cell](seeds: Mapping[Cell, Seeds], costs: Sequence[Outcome], intervals: bool) -> list[str]:
     """Say what the costs of targets are, how fine they are measured, and what their marks mean."""
     cells = {at: [*chain(*runs)] for at, runs in seeds.items()}
@@ -136,7 +129,6 @@ def notes_on[Cell](seeds: Mapping[Cell, Seeds], costs: Sequence[Outcome], interv
     level = f"{math.floor(100 * min(levels, default=0))} %{' or more' * (len({*levels}) > 1)}"
     notes = {
         f"A target counts from the first measurement at or beyond it{late}.": True,
-        ESTIMATED: is_estimated(cells, costs),
         "Where the column's first measurement has reached the target, the cost is only an upper limit.": any(
             one.reached and one.before is None and one.row["step"] > 0 for one in arrivals
         ),

@@ -13,7 +13,7 @@ from dsgd.reports.measurements import in_words
 from dsgd.reports.selection import AT_BEST
 from dsgd.result_columns import BESIDE_METRICS, BEST, FULL_EPSILON, LOWER, UNITS, Quantity, number_in
 from dsgd.result_columns import MAIN_COLUMNS as MAIN
-from dsgd.targets import SECONDS, Target, check_measured, quantity_in, warn_if_coarse
+from dsgd.targets import SECONDS, Target, check_curve, check_measured, quantity_in
 from dsgd.targets import column_of as column_of
 
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ def outcome(runs: Collection[History], asked: str, percent: bool | Sequence[str]
         raise InputError(f"got {asked!r}; expected a target from {known.least:g} to {known.most:g}, or one with %")
     costs = {"step": "steps", **UNITS}.get(cost, in_print(cost))
     quantity = quantity_in([*runs], cost)
-    warn_if_coarse(runs, column)
+    check_curve(runs, column)
     target = Target(column, 1 if relation == ">" else -1, value)
     name = f"{costs} to {goal_in_print(target, bool(per_cent) or in_percent(column))}"
     return Outcome(asked, cost, name, replace(quantity, better=quantity.better or LOWER), in_percent(cost), target)

@@ -25,11 +25,9 @@ from dsgd.analysis.arms import (
     value_text,
 )
 from dsgd.analysis.costs import (
-    ESTIMATED,
     Seeds,
     Targets,
     cost_entries,
-    is_estimated,
     medians,
     notes_on,
     plain_values,
@@ -605,7 +603,6 @@ def _notes(grid: _Grid, layout: Layout, outcomes: Sequence[Outcome], numbers: Se
         notes = [f"Means over {runs if grid.usual > 1 else 'runs'}{said}."]
     marks = {
         "A target counts from the first measurement that reaches it.": any(one.target for one in outcomes),
-        ESTIMATED: is_estimated(grid.histories, outcomes),
         "(k of n): the mean of k runs; the others diverged, or have no such number.": any(
             " of " in entry.remark for entry in numbers
         ),

@@ -1,4 +1,4 @@
-"""Warn of edge weights and weight rules that a run does not use."""
+"""Warn of edge weights that a run does not use."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from topologies import Explicit, RandomMatching, Schedule, Topology
 from topologies.custom_graph import annotated_weights
 from topologies.schedules import gossips, topology_of
 from topologies.topology import has_unequal_weights
-from topologies.weights import WEIGHTS, are_unequal
+from topologies.weights import are_unequal
 
 
 def warn_of_unused_weights(schedule: Schedule) -> None:
@@ -24,17 +24,6 @@ def warn_of_unused_weights(schedule: Schedule) -> None:
     if isinstance(inner, Explicit):
         is_unused = are_unequal(annotated_weights(inner.annotations, inner.n))
     elif isinstance(topology := topology_of(inner), Topology):
-        _warn_of_unused_rule(topology)
         is_unused = topology.weights in rules and has_unequal_weights(topology)
     if is_unused:
         warnings.warn(f"topology.weights: the graph's edge weights are not used{remedy}", stacklevel=1)
-
-
-def _warn_of_unused_rule(topology: Topology) -> None:
-    rule = WEIGHTS.get(topology.weights)
-    if topology.graph == "complete" and rule and not rule.__module__.startswith("topologies."):
-        warnings.warn(
-            f"topology.weights: the graph complete has equal weights, and does not call the rule {topology.weights}; "
-            "to use the rule, give that graph as a file or as networkx.complete_graph(n)",
-            stacklevel=1,
-        )

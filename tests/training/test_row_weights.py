@@ -20,6 +20,7 @@ from dsgd.data import Digits
 from dsgd.errors import UserError
 from dsgd.parallel.gossip import _run
 from dsgd.training.batched_runs import BatchedRuns, packs, simulate_batch
+from tests.helpers.worlds import fault_warning, forget_corrections
 from topologies import WEIGHTS, Explicit, Permuted, Topology, facts, stationary_consensus
 
 pytestmark = pytest.mark.filterwarnings("error:.*only row-stochastic")
@@ -201,10 +202,20 @@ def test_a_script_with_its_own_data_cannot_use_size_weights():
         _run({"graph": "ring", "weights": "shard_size"}, 4)
 
 
-def test_the_complete_graph_says_that_it_calls_no_custom_rule(monkeypatch):
-    monkeypatch.setitem(WEIGHTS, "custom", lambda graph: by_rows(PATH))
-    with pytest.warns(UserWarning, match="does not call the rule custom"):
-        check_mixing(Run(topology=Topology("complete", 3, "custom")))
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error:topology.weights")
+@pytest.mark.parametrize("kept", [0.9, 0])
+def test_the_complete_graph_calls_a_custom_rule(monkeypatch, tmp_path, kept):
+    monkeypatch.setitem(WEIGHTS, "custom", lambda graph: kept * np.eye(4) + (1 - kept) / 4)
+    run = Run(task=Digits(train_size=64), model="linear", topology=Topology("complete", 4, "custom"), steps=3)
+    result = dsgd.train(run, out=tmp_path)
+    np.testing.assert_allclose(result.mixing_matrix(0), kept * np.eye(4) + (1 - kept) / 4)
+    on_edges = dsgd.train(run.with_settings(topology=Topology(nx.complete_graph(4), 4, "custom")))
+    torch.testing.assert_close(result.model(0).state_dict(), on_edges.model(0).state_dict())
+
+    assert not fault_warning(tmp_path, run)
+    forget_corrections(tmp_path, "complete calls a custom rule", release="0.7.0")
+    assert ("ignored the custom weight rule" in fault_warning(tmp_path, run)) == bool(kept)
 
 
 def test_facts_that_need_both_sums_are_left_out():

@@ -122,7 +122,15 @@ def check_warm_start(run: RunSpec, data: DataSet) -> None:
         _check_preprocessing(run, start, data)
     if not start.by_position:
         _check_clients(run, file)
+    if averages_left_out(run, file):
+        got = f"{file.path}, whose attackers or departed nodes would count in the mean of its replicas"
+        raise KnobError("pretraining", f"got {got}; expected starts=same, which takes its averaged model")
     _warn_of_model(run, file)
+
+
+def averages_left_out(run: RunSpec, file: WeightFile) -> bool:
+    """Return True if `starts=mean` takes a replica that the saved run's averaged model leaves out."""
+    return run.starts == "mean" and any(node < run.topology.n for node in file.record.left_out[file.step])
 
 
 def _check_preprocessing(run: RunSpec, start: Saved, data: DataSet) -> None:
@@ -195,8 +203,6 @@ def _warn_of_model(run: RunSpec, file: WeightFile) -> None:
     if run.starts == "own":
         return
 
-    if run.starts == "mean" and record.left_out[file.step]:
-        warn("and starts=mean also counts its attackers and departed nodes; for its averaged model, give starts=same")
     staying = staying_local(run, file) if run.starts == "same" else []
     averaged = sorted(set(_local(file)).difference(staying))
     if averaged and not isinstance(run.scheme, Centralized):  # whose one model keeps nothing with a node

@@ -28,7 +28,7 @@ from dsgd.storage.snapshots import read_leaves, write_leaves
 from dsgd.storage.weight_files import read_weight_file
 from dsgd.training.gathering import gather_parameters
 from dsgd.training.simulation import Simulation
-from tests.helpers.worlds import corrections_for
+from tests.helpers.worlds import corrections_for, forget_corrections
 
 pytestmark = pytest.mark.slow
 
@@ -180,6 +180,22 @@ def test_the_rival_of_an_equivalence_gives_no_advice_on_local_parameters(setting
         start_of(run_of(source="first", starts="mean"))
     start_of(centralized_run(run_of(source="first", **settings)))
     assert [str(warning.message) for warning in recwarn if "pretraining" in str(warning.message)] == []
+
+
+@pytest.mark.parametrize("saved", [CHURN, {"attack": {"name": "sign_flip", "attackers": 1}}])
+def test_a_start_from_a_mean_with_attackers_or_departed_nodes_is_refused(saved, monkeypatch):
+    result = dsgd.train(run_of(**saved), out="first")
+    run = run_of(source="first", starts="mean")
+    with pytest.raises(ValueError, match=r"pretraining: .*departed nodes.*starts=same"):
+        dsgd.train(run)
+    assert_starts_from(run.with_settings(starts="same"), result)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("dsgd.checks.warm_start.averages_left_out", lambda *_: False)
+        old = dsgd.train(run, out="old")
+    forget_corrections("old", "starts=mean counts no attackers", release="0.7.0")
+    with pytest.warns(UserWarning, match="starts=mean counted attackers"):
+        assert_equal(dsgd.load("old", model=whole).model(), old.model())
 
 
 def test_with_keep_best_a_warm_start_says_that_it_takes_the_last_model():
@@ -373,7 +389,6 @@ def test_a_subclass_keeps_its_edits_of_local_parameters():
 @pytest.mark.parametrize(
     ("saved", "new", "message"),
     [
-        (CHURN, {"starts": "mean"}, "departed nodes"),
         ({}, {"starts": "own"}, "share frozen"),
         ({"local_parameters": ["*.weight"]}, {"local_parameters": ["*.weight"]}, "share frozen"),
     ],

@@ -1,4 +1,4 @@
-# dsgd on CPUs. From the root of the repository: docker build --file docker/Dockerfile --tag dsgd:0.8.0.dev0 .
+# dsgd on CPUs. From the root of the repository: docker build --file docker/Dockerfile --tag dsgd:0.8.0 .
 ARG BASE_IMAGE=python:3.14.8-slim-trixie
 
 # Wheels that no index has: --build-context wheels=FOLDER puts that folder in the place of this empty stage.

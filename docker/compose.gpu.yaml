@@ -1,7 +1,7 @@
 # Gives the worker of compose.yaml all GPUs of the host: docker compose --file compose.yaml --file compose.gpu.yaml ...
 # Keep to one worker: GPUs in one container can use NVLink, and several workers would each count the same GPUs.
 x-node: &node
-  image: ${IMAGE:-dsgd:0.8.0.dev0-cuda}
+  image: ${IMAGE:-dsgd:0.8.0-cuda}
   build:
     dockerfile: docker/Dockerfile.cuda
 

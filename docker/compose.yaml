@@ -3,7 +3,7 @@ name: dsgd
 
 # One container of the cluster: the image's user, no privileges, the token as a file.
 x-node: &node
-  image: ${IMAGE:-dsgd:0.8.0.dev0}
+  image: ${IMAGE:-dsgd:0.8.0}
   build:
     context: ..
     dockerfile: docker/Dockerfile

@@ -1,3 +1,3 @@
 """The version, apart from `dsgd/__init__.py`, so that a module can read it without depending on all others."""
 
-__version__ = "0.8.0.dev0"
+__version__ = "0.8.0"

@@ -21,9 +21,9 @@ from safetensors.torch import load_file
 
 import dsgd
 from dsgd.recording.stored.policy import holds_run
+from dsgd.settings.old_order import with_old_clients
 from dsgd.storage import read_ensemble, read_history
 from dsgd.training.results.nodes import node_data_of
-from dsgd.settings.old_order import with_old_clients
 from tests.helpers.rows import near
 
 PROGRAMS = ("own_runs", "calls", "paper", "runs", "rates")  # the names of the user's module beside the folders

@@ -278,7 +278,7 @@ TABLE = [
     settings_row("named", o.call("named"), o.reused_only(*SAME_MEANING.split(), "sam_seconds")),  # timed anew
     settings_row("overridden", o.resume_without_last_trial, o.has_lost_run_again),
     settings_row("sizes", o.load_runs, o.has_sizes(6, 16)),
-    # A run with another loss, other labels or other tokens than today's shows what it has trained, and counts as no other.
+    # A run with another loss, labels or tokens than today's shows what it has trained, and counts as no other.
     language_row(ALL_LANGUAGE.replace(" wide cut_shard", ""), o.load_with_run, o.as_trained),
     language_row(f"{ALL_LANGUAGE} tuned equivalence", o.load_each_run, o.whole, thorough="0.7"),
     language_row(f"{interrupted(ALL_LANGUAGE)} named", "show {}", o.shown, thorough="0.7"),

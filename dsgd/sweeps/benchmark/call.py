@@ -162,7 +162,8 @@ def _tune(job: TuningJob, methods: Methods, out: str | Path, execution: Executio
     for arm, line in job.search.best_lines(choices).items():
         if choices[line].best is None:
             del trained[arm[RUN]]
-            left_out[arm[RUN]] = f"it trains at no learning rate ({format_scores(choices[line], criterion.sign)})"
+            scores = format_scores(choices[line], criterion.sign)
+            left_out[arm[RUN]] = f"it trains at no learning rate without a failed one next to it ({scores})"
     check_rivals(trained, left_out)
     job = replace(job, grids={line: rates for line, rates in job.grids.items() if line[RUN] in trained})
     choices = {line: choices[line] for line in job.grids}

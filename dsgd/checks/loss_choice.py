@@ -122,7 +122,7 @@ def doubt_of_loss(run: RunSpec, data: DataSet, loss: Loss) -> KnobError | None:
         given = "a model whose logits depend on its labels, and a loss that withholds them from its decoder"
         wanted = "loss='of_model' with labels='tokens' in the reader, or decoder_input_ids in the examples"
         return KnobError("loss", f"got {given}; expected {wanted}")
-    if run.checks.loss and (reason := run.checks.loss.warning):
+    if run.checks.loss and (reason := run.checks.loss.refusal):
         return KnobError("loss", reason)
     if isinstance(loss, TorchLoss) and (doubt := _doubt_of_padding(loss, data)):
         return doubt

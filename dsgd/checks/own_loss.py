@@ -123,7 +123,7 @@ def _own_unless_same(
             return LossComparison()
         given = "a model whose own loss has a further term, and would shift these labels twice or never"
         wanted = f"{trial_passes.fitting_shift(own)}; to train without that term, say loss='cross_entropy'"
-        return LossComparison(warning=f"got {given}; expected {wanted}")
+        return LossComparison(refusal=f"got {given}; expected {wanted}")
     if all(_agrees(network, own, *batch, trial_passes.tolerance(network.module)) for batch in batches):
         return LossComparison()
     own = replace(own, predicts=data.criterion == BINARY, logits_apart=logits_apart)

@@ -59,7 +59,7 @@ class LossComparison:
     """The result of comparing the task's loss with the module's own.
 
     Args:
-        warning: Why the run leaves out the module's loss, for the user; else empty.
+        refusal: The reason to refuse the run, if it would lose a term of the module's loss; else empty.
         takes_own: The run trains on the module's loss.
         only_own: The task's loss cannot be computed for this module.
         failure: What is wrong with the module's loss, if the run should train on that loss.
@@ -68,7 +68,7 @@ class LossComparison:
         declares: A `problem_type` of Hugging Face names the loss of these labels.
     """
 
-    warning: str = ""
+    refusal: str = ""
     takes_own: bool = False
     only_own: bool = False
     failure: str = ""

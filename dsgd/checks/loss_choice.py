@@ -124,6 +124,10 @@ def doubt_of_loss(run: RunSpec, data: DataSet, loss: Loss) -> KnobError | None:
         return KnobError("loss", f"got {given}; expected {wanted}")
     if run.checks.loss and (reason := run.checks.loss.refusal):
         return KnobError("loss", reason)
+    if isinstance(run.loss, OfTask) and _outputs_of(run, data).has_penalty:
+        given = "a model that returns a scalar beside its outputs, such as a penalty, which dsgd would not train on"
+        wanted = "a model that takes `targets` and returns its whole loss, or a named loss= to train without the scalar"
+        return KnobError("loss", f"got {given}; expected {wanted}")
     if isinstance(loss, TorchLoss) and (doubt := _doubt_of_padding(loss, data)):
         return doubt
     return _doubt_of_probabilities(run, data, loss)

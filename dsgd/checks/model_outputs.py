@@ -40,7 +40,10 @@ def inspect_outputs(data: DataSet, module: nn.Module, real: RealModule, may_be_i
     for call in calls:
         try:
             with drawing(0, x.device):
-                return real.evaluate(partial(_inspect, data, call), x)
+                outputs = real.evaluate(partial(_inspect, data, call), x)
+                if outputs.item is None:
+                    return outputs
+                return replace(outputs, has_penalty=real.evaluate(partial(_has_penalty, call), x))
         except Exception as error:
             if is_fatal(error):
                 raise
@@ -81,6 +84,24 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
     if not _always_probabilities(call, module, x):
         return replace(found, changes_in_evaluation=True)
     return replace(found, kind="probabilities", normalized=normalized)
+
+
+def _has_penalty(call: Call, module: nn.Module, x: Tensor) -> bool:
+    """Return True if a training pass gives a scalar with a gradient, as in `return logits, penalty`."""
+    import torch
+
+    module.train()
+    try:
+        with naming_failures(module, x), torch.enable_grad():
+            returned = call.returned(module, x)
+    except KnobError:  # the module check reports it
+        return False
+    if isinstance(returned, Mapping):
+        returned = [*returned.values()]
+    if not isinstance(returned, tuple | list):
+        return False
+    tensors = [value for value in returned if isinstance(value, torch.Tensor)]
+    return any(tensor.numel() == 1 and tensor.requires_grad for tensor in tensors)
 
 
 def on_cpu_if_possible(

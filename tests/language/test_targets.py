@@ -152,13 +152,16 @@ def test_a_model_that_returns_only_a_loss_of_unshifted_labels_does_not_learn_to_
         dsgd.train(task=from_torch(ROWS, ROWS, labels="next_token"), model=OnlyLoss(), **SHORT)
 
 
-def test_a_model_that_takes_labels_and_returns_a_scalar_behind_its_logits_keeps_the_tasks_loss():
+def test_a_model_that_takes_labels_and_returns_a_scalar_behind_its_logits_needs_a_named_loss():
     class WithPenalty(models.Body):
         def forward(self, idx, labels=None):
             return self.logits(idx), self.query.weight.square().mean()
 
+    model, reader = WithPenalty(len(CHARACTERS)), {"labels": "tokens"}
+    with pytest.raises(KnobError, match=r"^loss: .*penalty.*a named loss="):
+        beside_plain_loop(model, PAIRS, task_loss, reader)
     with pytest.warns(UserWarning, match="trains on item 0 alone"):
-        _, gap = beside_plain_loop(WithPenalty(len(CHARACTERS)), PAIRS, task_loss, {"labels": "tokens"})
+        _, gap = beside_plain_loop(model, PAIRS, task_loss, reader, loss="cross_entropy")
     assert gap < 1e-5
 
 

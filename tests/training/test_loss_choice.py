@@ -1,5 +1,6 @@
 """dsgd chooses the loss that fits a module's outputs, and trains as a plain PyTorch loop does with that loss."""
 
+import warnings
 from dataclasses import replace
 from functools import partial
 
@@ -116,6 +117,27 @@ def test_of_several_outputs_the_one_that_fits_is_trained():
         assert_as_in_pytorch(module, LABELS["classes"], lambda both, y: functional.nll_loss(both[1].log(), y))
     with pytest.raises(ValueError, match="got a tuple as outputs"):
         dsgd.train(run_of(Ends(3, lambda z: (z, -z)), LABELS["classes"]))
+
+
+@pytest.mark.parametrize(
+    "last",
+    [
+        lambda z: (z, z.square().mean()),
+        lambda z: {"scores": z, "penalty": z.square().mean()},
+        lambda z: (z, z.square().mean() if z.requires_grad else None),
+    ],
+)
+def test_a_penalty_beside_the_outputs_is_refused(last):
+    with pytest.raises(ValueError, match=r"^loss: .*penalty.*returns its whole loss, or a named loss="):
+        dsgd.train(run_of(Ends(3, last), LABELS["classes"]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("scalar", "loss"), [(torch.std, "cross_entropy"), (lambda z: z.detach().std(), "of_task")])
+def test_a_scalar_is_left_out_if_the_loss_is_named_or_it_has_no_gradient(scalar, loss):
+    module = Ends(3, lambda z: (z, scalar(z)))
+    with pytest.warns(UserWarning, match="item 0 alone"):
+        assert_as_in_pytorch(module, LABELS["classes"], lambda both, y: functional.cross_entropy(both[0], y), loss=loss)
 
 
 def branching(outputs, y):
@@ -250,11 +272,14 @@ def test_a_folder_on_the_wrong_loss_opens_with_a_warning_and_does_not_continue(c
 
 
 @pytest.mark.slow
-def test_a_folder_with_a_loss_that_is_refused_opens_with_a_warning(tmp_path, monkeypatch):
-    model = partial(Ends, 3, torch.sigmoid)
+@pytest.mark.parametrize("last", [torch.sigmoid, lambda z: (z, z.square().mean())], ids=["sigmoids", "penalty"])
+def test_a_folder_with_a_loss_that_is_refused_opens_with_a_warning(last, tmp_path, monkeypatch):
+    warnings.filterwarnings("ignore", "model: got several outputs")
+    model = partial(Ends, 3, last)
     run = run_of(model, LABELS["classes"])
     with monkeypatch.context() as patch:
         patch.setattr(loss_choice, "_doubt_of_probabilities", lambda *_: None)
+        patch.setattr("dsgd.checks.model_outputs._has_penalty", lambda *_: False)
         trained = dsgd.train(replace(run), out=tmp_path / "old")
     forget_corrections(tmp_path / "old", "doubtful losses are refused", release="0.7.0")
     with pytest.warns(UserWarning, match="its loss did not fit its model"):

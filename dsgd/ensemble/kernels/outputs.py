@@ -32,6 +32,7 @@ class ModelOutputs:
         normalized: The probabilities sum to 1 over the classes.
         changes_in_evaluation: The outputs are logits in training mode, and probabilities in evaluation mode.
         others_are_none: All values beside the `item` are None.
+        has_penalty: In training mode, one of those values is a scalar with a gradient.
     """
 
     tokens: bool = False
@@ -41,6 +42,7 @@ class ModelOutputs:
     normalized: bool = False
     changes_in_evaluation: bool = False
     others_are_none: bool = False
+    has_penalty: bool = False
 
 
 @dataclass(frozen=True)

@@ -36,7 +36,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels.arguments import IDS
 from dsgd.ensemble.kernels.criteria import IGNORED, threshold_of
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.model_loss import TARGETS, label_parameter
+from dsgd.ensemble.kernels.model_loss import LABELS, OTHER_NAMES, TARGETS, label_parameter
 from dsgd.ensemble.kernels.module_copies import cpu_copy, embeds_tokens
 from dsgd.ensemble.kernels.outputs import OutputLayout
 from dsgd.ensemble.modules.modes import start_training
@@ -279,7 +279,8 @@ def check_fit(run: RunSpec, data: DataSet, module: nn.Module, real: RealModule |
         _check_outputs(run, data, module, real)
     except KnobError as error:
         parameter = label_parameter(module)
-        if error.key == "model" and parameter and not isinstance(run.loss, OfTask | OfModel):
+        takes_labels = parameter not in (None, *OTHER_NAMES)
+        if error.key == "model" and takes_labels and not isinstance(run.loss, OfTask | OfModel):
             raise KnobError("model", f"{error.reason}; leave loss out if the model needs `{parameter}`") from None
         if not (run.checks.loss and run.checks.loss.failure):
             raise
@@ -369,7 +370,7 @@ def _check_outputs(run: RunSpec, data: DataSet, module: nn.Module, real: RealMod
         inputs = f"the inputs {several}" if several else f"inputs of shape {x.shape[1:]}"
         if text_file_of(run.task):
             inputs = f"a vocabulary of at least {data.classes:,} tokens and a context of at least {x.shape[1]:,}"
-        if of_model and label_parameter(module) != TARGETS:
+        if of_model and label_parameter(module) in (LABELS, None):
             inputs += " and `labels`, which loss=of_model hands it"
         inputs += ", or tokens=True in the reader if they are ids" * ("'indices'" in sentence and not data.arguments)
         of_texts = data.tokens or any(argument.name == IDS for argument in data.arguments)

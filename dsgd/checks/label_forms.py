@@ -16,7 +16,7 @@ from dsgd.checks import trial_passes
 from dsgd.checks.model_outputs import on_cpu_if_possible
 from dsgd.ensemble.kernels.criteria import IGNORED
 from dsgd.ensemble.kernels.draws import drawing
-from dsgd.ensemble.kernels.model_loss import TARGETS, ModelLoss
+from dsgd.ensemble.kernels.model_loss import LABELS, ModelLoss
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError
@@ -34,7 +34,7 @@ def working_form(data: DataSet, network: Network, usual: ModelLoss, x: Tensor, y
     """Return the first form of the labels for which the module returns a loss. Else raise the usual form's error."""
     import torch
 
-    if x.is_cuda and usual.parameter == TARGETS and (y[..., :-1] if usual.drops_last else y).eq(IGNORED).any():
+    if x.is_cuda and usual.parameter != LABELS and (y[..., :-1] if usual.drops_last else y).eq(IGNORED).any():
         # A padding that the module does not ignore would end the CUDA context.
         unpadded = partial(usual.returned, network.call, y=y.cpu().clamp(min=0))
         with drawing(0, x.device), torch.no_grad():

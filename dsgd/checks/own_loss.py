@@ -17,7 +17,7 @@ from dsgd.ensemble.kernels import proposed
 from dsgd.ensemble.kernels.arguments import naming_failures, outputs_in
 from dsgd.ensemble.kernels.check import LossComparison
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, binary_cross_entropy, token_weights
-from dsgd.ensemble.kernels.model_loss import LABELS, ModelLoss, label_parameter
+from dsgd.ensemble.kernels.model_loss import LABELS, OTHER_NAMES, ModelLoss, label_parameter
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.modules.real import RealModule
 from dsgd.errors import KnobError
@@ -48,7 +48,7 @@ def parts_reading_outputs(run: RunSpec) -> list[object]:
 
 
 def may_have_own_loss(run: RunSpec, module: nn.Module) -> bool:
-    """Return True if the run names no loss, and the module's `forward` takes `labels` or `targets`."""
+    """Return True if the run names no loss, and the module's `forward` has a parameter for labels."""
     return isinstance(run.loss, OfTask) and label_parameter(module) is not None
 
 
@@ -90,6 +90,10 @@ def _failure(
     if not isinstance(run.loss, OfTask) or (has_outputs and data.targets == "soft"):
         return ""
     if cause := str(error.__cause__ or "").partition("\n")[0]:
+        # A `y` that fails on labels is a second input, unless the module returns (outputs, None) without it.
+        has_place_for_loss = run.checks.outputs is not None and run.checks.outputs.others_are_none
+        if label_parameter(network.module) in OTHER_NAMES and not has_place_for_loss:
+            return ""
         return f"fails on the labels ({cause})"
     return MISSING if has_outputs and _uses_labels(run, data, network, *batch) else ""
 

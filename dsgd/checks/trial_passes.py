@@ -43,7 +43,7 @@ def model_loss_of(run: RunSpec, data: DataSet, module: nn.Module) -> ModelLoss:
     if shapes[0] != shapes[1] and math.prod(shapes[0]) == math.prod(shapes[1]):
         raise bad_value("loss", "of_model", f"another, or one shape for the inputs of train and test: {shapes}")
     own = ModelLoss(shapes, data.train.y.shape[1:], data.targets, parameter=label_parameter(module) or LABELS)
-    own = replace(own, padding=data.padding_label, loss_anywhere=own.parameter == TARGETS)
+    own = replace(own, padding=data.padding_label, loss_anywhere=own.parameter != LABELS)
     if not data.shifted:
         return replace(own, causal=share_of_inputs(data, ahead=0) == 1)
     if own.parameter == LABELS:
@@ -196,8 +196,8 @@ def fitting_shift(own: ModelLoss) -> str:
     """Say what a module needs whose loss expects its labels with another shift."""
     if own.shifted:
         return f"a model that shifts its `{LABELS}`, or takes the next tokens as `{TARGETS}`"
-    if own.parameter == TARGETS:
-        return f"a model that takes `{TARGETS}` as they are; rename the parameter `{LABELS}` if it shifts them"
+    if own.parameter != LABELS:
+        return f"a model that takes `{own.parameter}` as they are; rename the parameter `{LABELS}` if it shifts them"
     return "the input tokens with labels='next_token' in the reader"
 
 

@@ -165,6 +165,25 @@ def test_a_model_that_takes_labels_and_returns_a_scalar_behind_its_logits_needs_
     assert gap < 1e-5
 
 
+class WithY(models.Body):
+    def forward(self, idx, y=None):
+        logits = self.logits(idx)
+        return logits, None if y is None else self.loss(logits, y) + self.query.weight.square().sum()
+
+
+def test_a_language_model_gets_the_next_tokens_as_its_optional_y(tmp_path):
+    class WithTargets(WithY):
+        def forward(self, idx, targets=None):
+            return super().forward(idx, targets)
+
+    model = WithY(len(CHARACTERS))
+    twin = WithTargets(len(CHARACTERS))
+    twin.load_state_dict(model.state_dict())
+    found, wanted = (dsgd.train(task=text_task(tmp_path), model=one, **SHORT).params for one in (model, twin))
+    torch.testing.assert_close(found, wanted)
+    assert beside_plain_loop(model, PAIRS, lambda model, batch: model(*batch)[1], {"labels": "tokens"})[1] < 1e-5
+
+
 def test_wide_hidden_states_are_not_taken_for_logits():
     class WithStates(models.LastPosition):
         def forward(self, idx, targets=None):

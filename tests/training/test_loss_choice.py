@@ -119,6 +119,37 @@ def test_of_several_outputs_the_one_that_fits_is_trained():
         dsgd.train(run_of(Ends(3, lambda z: (z, -z)), LABELS["classes"]))
 
 
+def penalised(logits, y):
+    return functional.cross_entropy(logits, y) + logits.square().mean()
+
+
+class TakesTarget(Ends):
+    def forward(self, x, target=None):
+        logits = self.body(x)
+        return logits if target is None else penalised(logits, target)
+
+
+class TakesSecondInput(Ends):
+    def forward(self, x, y=None):
+        return self.body(x) if y is None else self.body(x) - self.body(y)
+
+
+class HasMargin(Ends):
+    def forward(self, x, label=None):
+        return self.body(x) if label is None else self.body(x) - functional.one_hot(label, 3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("model", "loss"), [(TakesTarget, penalised), (TakesSecondInput, functional.cross_entropy)])
+def test_an_optional_parameter_gets_the_labels_if_it_gives_a_loss(model, loss):
+    assert_as_in_pytorch(model(3), LABELS["classes"], loss)
+
+
+def test_a_margin_for_an_optional_label_is_not_dropped():
+    with pytest.raises(ValueError, match=r"^loss: .*uses its labels.*a named loss="):
+        dsgd.train(run_of(HasMargin(3), LABELS["classes"]))
+
+
 @pytest.mark.parametrize(
     "last",
     [

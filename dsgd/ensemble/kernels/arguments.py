@@ -19,6 +19,8 @@ from dsgd.introspection.signatures import signature
 from dsgd.introspection.user_frames import with_place
 
 if TYPE_CHECKING:
+    from inspect import Parameter
+
     from torch import Tensor, nn
 
 IDS, MASK = "input_ids", "attention_mask"
@@ -95,7 +97,12 @@ def takes_texts(module: Any, inputs: Sequence[str] = ()) -> bool:
 
 
 def parameter_names(module: Any) -> set[str]:
-    """Return the names that the module's `forward` takes.
+    """Return the names that the module's `forward` takes."""
+    return {*forward_parameters(module)}
+
+
+def forward_parameters(module: Any) -> dict[str, Parameter]:
+    """Return the parameters of the module's `forward` by name.
 
     A wrapper that passes everything on, as peft's may, takes what the module inside it takes.
     """
@@ -103,10 +110,10 @@ def parameter_names(module: Any) -> set[str]:
         try:
             parameters = signature(layer.forward).parameters.values()
         except ValueError:  # a scripted module has no signature
-            return set()
-        if names := {one.name for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)}:
-            return names
-    return set()
+            return {}
+        if named := {one.name: one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)}:
+            return named
+    return {}
 
 
 def pad_id_of(module: Any) -> int | None:

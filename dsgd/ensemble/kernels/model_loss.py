@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeGuard
 
-from dsgd.ensemble.kernels.arguments import Call, outputs_in, parameter_names, trimmed
+from dsgd.ensemble.kernels.arguments import Call, forward_parameters, outputs_in, trimmed
 from dsgd.ensemble.kernels.criteria import BINARY, IGNORED, Targets, hits_of, losses_of, padded
 from dsgd.errors import KnobError
 
@@ -19,12 +19,19 @@ if TYPE_CHECKING:
     from torch import Tensor, nn
 
 LABELS, TARGETS = "labels", "targets"  # the parameters of `forward` that may take the labels
+OTHER_NAMES = ("y", "target", "label")  # which stand for `targets` if their default is None
 
 
 def label_parameter(module: nn.Module) -> str | None:
-    """Return the parameter by which the module's `forward` takes labels; None if it names neither."""
-    names = parameter_names(module)
-    return next((name for name in (LABELS, TARGETS) if name in names), None)
+    """Return the parameter by which the module's `forward` takes labels; None if it has none."""
+    parameters = forward_parameters(module)
+    for name in (LABELS, TARGETS):
+        if name in parameters:
+            return name
+    for name in OTHER_NAMES:
+        if name in parameters and parameters[name].default is None:
+            return name
+    return None
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import Counter
 from collections.abc import Sequence
 from types import FunctionType
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 from dsgd.declarations import declared
 from dsgd.ensemble.modules.state import is_below, outermost
 from dsgd.ensemble.modules.traits import ModuleTraits
+from dsgd.errors import KnobError
 
 if TYPE_CHECKING:
     from torch import nn
@@ -40,19 +40,28 @@ def in_evaluation(module: nn.Module) -> tuple[str, ...]:
 
 
 def warn_of_evaluation(module: nn.Module, left: Sequence[str]) -> None:
-    """Warn of the layers `left` in evaluation mode that act otherwise in it, unless they are declared to stay."""
+    """Raise KnobError if a body would train in evaluation mode, undeclared, and acts otherwise in that mode.
+
+    A pretrained body comes in that mode unasked. A frozen body, and a single layer such as a batch norm, are meant.
+    """
     meant = declared(ModuleTraits, module).stays_in_evaluation
-    layers = {at: layer for at, layer in module.named_modules() if at in left and not is_below(at, meant)}
-    layers = {at: layer for at, layer in layers.items() if _has_two_modes(layer)}
-    if layers:
-        kinds = Counter(type(layer).__name__ for layer in layers.values())
-        counted = ", ".join(f"{count} {kind}" for kind, count in kinds.most_common())
-        warnings.warn(
-            f"model: got {len(layers)} layer{'s' * (len(layers) > 1)} in evaluation mode ({counted}; the first is "
-            f"{next(iter(layers))}), where dropout is off and running statistics stay; call model.train() to train "
-            "them, or name them in model.stays_in_evaluation",
-            stacklevel=2,
-        )
+    undeclared = {at: layer for at, layer in module.named_modules() if at in left and not is_below(at, meant)}
+    affected = {at: layer for at, layer in undeclared.items() if _has_two_modes(layer)}
+    trained = [at for at, layer in undeclared.items() if at not in affected and _has_trained_parameters(layer)]
+    if not (affected and trained):
+        return
+    kinds = Counter(type(layer).__name__ for layer in affected.values())
+    counted = ", ".join(f"{count} {kind}" for kind, count in kinds.most_common())
+    raise KnobError(
+        "model",
+        f"got {len(affected)} layer{'s' * (len(affected) > 1)} in evaluation mode ({counted}; the first is "
+        f"{next(iter(affected))}), where dropout is off and running statistics stay; expected a call of model.train() "
+        f"before the run, or model.stays_in_evaluation = {[*outermost([*undeclared])]} if that is meant",
+    )
+
+
+def _has_trained_parameters(layer: nn.Module) -> bool:
+    return any(parameter.requires_grad for parameter in layer.parameters())
 
 
 def _has_two_modes(layer: nn.Module) -> bool:

@@ -39,7 +39,7 @@ from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.model_loss import LABELS, OTHER_NAMES, TARGETS, label_parameter
 from dsgd.ensemble.kernels.module_copies import cpu_copy, embeds_tokens
 from dsgd.ensemble.kernels.outputs import OutputLayout
-from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
+from dsgd.ensemble.modules.modes import check_modes, start_training
 from dsgd.ensemble.modules.real import NeedsGpu, RealModule, refusing_gpu
 from dsgd.ensemble.process_state import filtered_warnings
 from dsgd.errors import KnobError, UserError, bad_value
@@ -456,7 +456,7 @@ def _real_of(run: RunSpec, module: nn.Module) -> RealModule | None:
     """Return the real module of one that was just built, unless it has no weights."""
     if not is_users(run.model) or any(leaf.is_meta for leaf in module.parameters()):
         return None
-    warn_of_evaluation(module, start_training(module))
+    check_modes(module, start_training(module))
     return real_module(run, module)
 
 

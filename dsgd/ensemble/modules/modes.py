@@ -39,7 +39,7 @@ def in_evaluation(module: nn.Module) -> tuple[str, ...]:
     return outermost([at for at, layer in layers if at and not any(each.training for each in layer.modules())])
 
 
-def warn_of_evaluation(module: nn.Module, left: Sequence[str]) -> None:
+def check_modes(module: nn.Module, left: Sequence[str]) -> None:
     """Raise KnobError if a body would train in evaluation mode, undeclared, and acts otherwise in that mode.
 
     A pretrained body comes in that mode unasked. A frozen body, and a single layer such as a batch norm, are meant.

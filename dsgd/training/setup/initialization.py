@@ -17,7 +17,7 @@ from dsgd.ensemble.allocator import new_matrix
 from dsgd.ensemble.heap import map_large_tensors, release_freed_memory
 from dsgd.ensemble.kernels.compilers import avoid_triton_without_compiler
 from dsgd.ensemble.kernels.module_copies import large_tensors
-from dsgd.ensemble.modules.modes import start_training, warn_of_evaluation
+from dsgd.ensemble.modules.modes import check_modes, start_training
 from dsgd.ensemble.modules.tensors import row_of, tensors_of
 from dsgd.ensemble.objective import Network
 from dsgd.ensemble.process_state import PROCESS_STATE
@@ -67,7 +67,7 @@ def start_network(
         real = real_module(run, module)
         network = proposed_for(run, data, module, real)
         if instead is None:
-            warn_of_evaluation(module, left)
+            check_modes(module, left)
             check_fit(run, data, module, real)
         network = checked(run, data, network, torch.empty(0, dtype=dtype, device=device))
         modifiers.check_model(run, lambda: network)

@@ -256,10 +256,10 @@ def _course_of_terms(compared: RowsByStep) -> dict[str, dict[int, Interval]]:
 def _of_middle(rows: Sequence[Row]) -> dict[str, Interval]:
     """Return the sharpness, the stability thresholds and the consensus distance in the middle of the training."""
     return {
-        "lr_sharpness": interval(_product(row["lr"], row["edge_lambda_max"]) for row in rows),
-        "lr_edge": interval(_product(row["lr"], row["edge_predicted"]) for row in rows),
-        "lr_training_sharpness": interval(_product(row["lr"], row.get(TRAINING_COLUMN)) for row in rows),
-        "lr_threshold": interval(_product(row["lr"], row[THRESHOLD_COLUMN]) for row in rows),
+        "lr_sharpness": of_positive(_product(row["lr"], row["edge_lambda_max"]) for row in rows),
+        "lr_edge": of_positive(_product(row["lr"], row["edge_predicted"]) for row in rows),
+        "lr_training_sharpness": of_positive(_product(row["lr"], row.get(TRAINING_COLUMN)) for row in rows),
+        "lr_threshold": of_positive(_product(row["lr"], row[THRESHOLD_COLUMN]) for row in rows),
         "threshold_ratio": of_positive(_ratio(row.get(TRAINING_COLUMN), row[THRESHOLD_COLUMN]) for row in rows),
         "consensus_distance": of_positive(row["consensus_distance"] for row in rows),
     }
@@ -360,8 +360,11 @@ def paired_interval(differences: Iterable[float | None]) -> Interval:
 def of_positive(values: Iterable[float | None]) -> Interval:
     """Return the geometric mean, whose interval stays above 0; the plain mean if a value is not positive."""
     there = [value for value in values if value is not None]
-    if min(there, default=0.0) <= 0:
+    least = min(there, default=0.0)
+    if least < 0:
         return interval(there)
+    if least == 0:
+        return _mapped(interval(there), lambda value: max(0.0, value))
     # Two seeds give limits of 13 standard errors, which may be beyond a float.
     return _mapped(interval(map(math.log, there)), lambda value: math.exp(min(value, 700.0)))
 

@@ -134,6 +134,17 @@ def test_the_threshold_is_compared_with_the_sharpness_of_the_training_loss():
     assert changed(edge_lambda_max=8.0, edge_training_lambda_max=None).threshold == "unknown"
 
 
+@pytest.mark.parametrize("least", [0.035, 0.0])
+def test_sharpness_and_threshold_give_their_ratio_and_have_no_negative_limit(least):
+    histories = []
+    for seed, sharpness in enumerate((0.076, 0.99, least)):
+        histories.append([row | {"edge_lambda_max": sharpness} for row in history(seed)])
+    values = arm_of(64, histories, TWINS).values
+    ratio = values["lr_training_sharpness"].estimate / values["lr_threshold"].estimate
+    assert values["threshold_ratio"].estimate == pytest.approx(ratio)
+    assert min(values[name].lo for name in ("lr_sharpness", "lr_training_sharpness", "threshold_ratio")) >= 0
+
+
 @pytest.mark.parametrize(
     ("lo", "hi", "side"), [(0.7, 0.91, "below"), (1.09, 1.49, "above"), (1.02, 1.06, "at"), (0.4, 2, "unclear")]
 )

@@ -169,7 +169,7 @@ def _sam(arms: Sequence[Arm]) -> list[str]:
         DIFFERS: f"{subject}does not match {name}'s sharpness",
         TWIN_FAILED: f"{subject}does not match {name}, since one of them failed in most seeds",
         "unclear": f"it is undecided whether the SAM twin matches {name}",
-        NO_DIFFERENCE: f"there is no clear difference{origin} for SAM to explain",
+        NO_DIFFERENCE: f"there is no clear difference in sharpness{origin} for SAM to explain",
     }
 
     def phrase(arm: Arm) -> str:

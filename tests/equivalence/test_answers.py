@@ -59,7 +59,7 @@ def notes_of(*about):
     return [*caveats_of(*about), *details_of(*about)]
 
 
-NO_CHANGE = r"ends about as sharp \(1.00 .* There is no clear difference for SAM to explain"
+NO_CHANGE = r"ends about as sharp \(1.00 .* There is no clear difference in sharpness for SAM to explain"
 
 
 @pytest.mark.parametrize(

@@ -382,7 +382,7 @@ def _rivals(arms: Sequence[Arm]) -> list[str]:
 
 
 def _limits(arms: Sequence[Arm]) -> list[str]:
-    """Say where the learning rate or the test set is the limit, and how many seeds would decide the rest."""
+    """Say where the training or the test set is the limit, and how many seeds would decide the rest."""
     facts = _limiting_facts(arms, _where(arms, named))
     # The report has what does not fit.
     clauses = [", and ".join(facts[:count]) for count in range(len(facts), 0, -1)]
@@ -392,6 +392,8 @@ def _limits(arms: Sequence[Arm]) -> list[str]:
 def _limiting_facts(arms: Sequence[Arm], place: Some) -> list[str]:
     facts = []
     advice = _seed_advice(arms, place)
+    if stalled := [arm for arm in arms if untrained_seeds(arm)]:
+        facts.append(f"train longer or at another learning rate{place(stalled)} before you add seeds")
     rival = best_rival(arms[0]) if len(arms) == 1 else None  # only then does the answer give its numbers
     if rival and (seeds := sorted({*arms[0].failed.get(rival, ())} - untrained_seeds(arms[0]))):
         rate = _multiple(arms[0].rivals[rival])

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from statistics import fmean
 
-from dsgd.sam_equivalence.final_models import UNSEEN, is_untrained, reference_of
+from dsgd.sam_equivalence.final_models import UNSEEN, is_untrained, reference_of, untrained_seeds
 from dsgd.sam_equivalence.findings import (
     DSGD,
     FAIR_TWIN,
@@ -116,7 +116,8 @@ def compared(arm: Arm) -> Arm:
     if is_centralized(arm):
         return replace(arm, generalisation="equal", flatness="equal")
     arm = replace(arm, generalisation=_generalisation(arm), flatness=_flatness(arm), conclusion=_conclusion(arm))
-    if arm.generalisation == BOTH_FAILED or is_mistuned(arm):  # more seeds would train no better
+    # More seeds would train no better.
+    if arm.generalisation == BOTH_FAILED or untrained_seeds(arm) or is_mistuned(arm):
         return arm
     trained = arm.seeds + len(arm.diverged)
     questions = [*_open_flatness(arm), *_open_share(arm)]

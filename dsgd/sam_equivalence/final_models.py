@@ -30,6 +30,7 @@ from dsgd.sam_equivalence.plan import CENTRALIZED
 from dsgd.statistics import Interval
 
 BySeed = Mapping[int, float | None]
+Chance = Mapping[str, float | None]  # the `chance_limit` of "train" and of "test"
 Mean = Callable[[Iterable[float | None]], Interval]
 
 RESCALED = ("fixed", "partly fixed")
@@ -67,19 +68,31 @@ class _Model:
         losses = (self.final(quantity).get(seed) for quantity in ("train_loss", "test_sample_loss"))
         return min((loss for loss in losses if loss is not None), default=None)
 
+    def is_at_chance(self, seed: int, chance: Chance) -> bool:
+        """True if neither the final training accuracy nor the test accuracy is above chance."""
+        for split in ("train", "test"):
+            accuracy = self.final(f"{split}_accuracy").get(seed)
+            limit = chance.get(split)
+            if accuracy is None or limit is None or accuracy > limit:
+                return False
+        return True
+
     def example_scores(self, measure: str, seeds: Iterable[int]) -> np.ndarray:
         """Return the accuracy or loss on each test example, (seeds, examples)."""
         column = column_of(EXAMPLE_COLUMNS[measure], self.owner)
         return np.array([self.histories[seed][-1][column] for seed in seeds], dtype=float)
 
 
-def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mapping[float, Mapping[int, History]]) -> Arm:
+def with_final_models(
+    arm: Arm, histories: Mapping[int, History], rivals: Mapping[float, Mapping[int, History]], chance: Chance
+) -> Arm:
     """Return the arm with the values of its final models, and with D-SGD's differences from them.
 
     Args:
         arm: The result of `arm_of`, with its `twin_is_centralized` and `test_examples`.
         histories: The histories of the arm's finished runs, by seed.
         rivals: Those of the centralized runs that did not diverge, by the factor on the learning rate and by seed.
+        chance: The highest accuracy that counts as chance, for the splits that have one.
     """
     twin = _Model(histories, CENTRALIZED)
     by_factor = {factor: _Model(_comparable(own, histories)) for factor, own in rivals.items()}
@@ -92,7 +105,7 @@ def with_final_models(arm: Arm, histories: Mapping[int, History], rivals: Mappin
 
     references = {name: by_factor[factor] for name, factor in factors.items()} | {FAIR_TWIN: twin}
     models = {name: _Model(histories, name) for name in (DSGD, *arm.twins[1:])} | references
-    arm = replace(arm, scale=_common_scale(models.values()), failed=_failed_seeds(arm, models))
+    arm = replace(arm, scale=_common_scale(models.values()), failed=_failed_seeds(arm, models, chance))
     if not is_untrained(arm):  # a short trial keeps its numbers, and gets no verdict
         for name, failed in arm.failed.items():
             models[name] = replace(models[name], left_out=failed)
@@ -142,12 +155,13 @@ def is_untrained(arm: Arm) -> bool:
     return untrained_seeds(arm) == {*arm.by_seed}
 
 
-def _failed_seeds(arm: Arm, models: Mapping[str, _Model]) -> dict[str, tuple[int, ...]]:
+def _failed_seeds(arm: Arm, models: Mapping[str, _Model], chance: Chance) -> dict[str, tuple[int, ...]]:
     failed: dict[str, tuple[int, ...]] = {}
     for seed, history in models[DSGD].histories.items():
         if initial := history[0].get(column_of("test_sample_loss", DSGD)):
             losses = {name: model.least_loss(seed) for name, model in models.items()}
-            for name in failed_models(initial, losses, peers_of(arm)):
+            at_chance = [name for name, model in models.items() if model.is_at_chance(seed, chance)]
+            for name in failed_models(initial, losses, peers_of(arm), at_chance):
                 failed[name] = (*failed.get(name, ()), seed)
     return failed
 

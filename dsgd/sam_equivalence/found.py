@@ -24,6 +24,7 @@ from dsgd.sam_equivalence.clauses import WIDTH
 from dsgd.sam_equivalence.comparison_figure import draw_comparison
 from dsgd.sam_equivalence.curves import panels_of, save_curves
 from dsgd.sam_equivalence.figure import draw_figure, figure_of, scaling_panels
+from dsgd.sam_equivalence.final_models import untrained_seeds
 from dsgd.sam_equivalence.findings import MISSING, Arm
 from dsgd.sam_equivalence.plan import Total
 from dsgd.sam_equivalence.screen import screen_of
@@ -297,7 +298,7 @@ class Found:
     def page(self) -> str:
         """Return the report as one HTML page."""
         words = {"question": self._question, "breaks": BREAKS, "breaks_none": BREAKS_NONE, "titles": TITLES}
-        is_decided = all(arm.seeds and not arm.seeds_needed for arm in self.arms.values())
+        is_decided = all(arm.seeds and not (arm.seeds_needed or untrained_seeds(arm)) for arm in self.arms.values())
         table = self._main_table()
         main = Table("The main numbers", [" ".join(head).strip() for head in table.heads], table.rows, table.notes[0])
         answer = {"sentences": sentences_of(self.answer), "is_decided": is_decided, "main_table": main}

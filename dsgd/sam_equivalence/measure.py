@@ -29,6 +29,7 @@ from dsgd.sam_equivalence.comparison import MISSES, compared
 from dsgd.sam_equivalence.comparison_figure import comparison_of
 from dsgd.sam_equivalence.cost import Cost, cost_of
 from dsgd.sam_equivalence.curves import curves_of
+from dsgd.sam_equivalence.failures import chance_limit
 from dsgd.sam_equivalence.figure import figure_of, scaling_of
 from dsgd.sam_equivalence.final_models import with_final_models
 from dsgd.sam_equivalence.findings import DSGD, VARIANCE_COLUMN, Arm, History, arm_of
@@ -357,7 +358,8 @@ def _read_arm(key: Key, plan: Plan, total: Total, folders: Mapping[str, Path]) -
         by_loss=predicts_tokens(plan.run.task) and not keeps_accuracy(folders.values()),
         test_examples=len(data.test),
     )
-    return compared(with_final_models(arm, histories, rivals)), histories
+    chance = {"train": chance_limit(data.train), "test": chance_limit(data.test)}
+    return compared(with_final_models(arm, histories, rivals, chance)), histories
 
 
 def _read_runs(folders: Mapping[int, Path]) -> tuple[dict[int, History], dict[int, dict[str, Any]]]:

@@ -2,10 +2,12 @@
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
+from dsgd.data_arrays.examples import Examples
 from dsgd.sam_equivalence.answer import answer_of
-from dsgd.sam_equivalence.failures import failed_models
+from dsgd.sam_equivalence.failures import chance_limit, failed_models
 from tests.helpers.planted_arms import arm, history
 
 AT_CHANCE = 0.1, 2.3, 2.3
@@ -59,6 +61,40 @@ def test_a_verdict_needs_most_seeds(trained, lost, flatness, said):
 def test_untrained_models_keep_their_numbers_and_get_no_verdict():
     found = arm([history(seed, trained=(2.3, 2.3)) for seed in range(5)])
     assert (found.values["compared_ratio_dsgd"].n, found.flatness, found.conclusion) == (5, "unknown", "unclear")
+
+
+def barely_trained(seed, train_accuracy):
+    """All losses fall by 1.4 %, and all test accuracies stay at 9.7 %."""
+    rows = history(seed, accuracy=0.097, trained=(2.268, 2.268))
+    columns = "train_accuracy_mean_model", "centralized_train_accuracy", "rotated_train_accuracy"
+    rows[-1] |= dict.fromkeys(columns, train_accuracy)
+    return rows
+
+
+def test_models_at_chance_have_failed_and_need_training_instead_of_seeds():
+    found = arm([history(0, gain=0.05), history(1, gain=-0.03), barely_trained(2, 0.107)], chance=0.12)
+    assert (found.failed["dsgd"], found.values["compared_sharpness_dsgd"].n, found.seeds_needed) == ((2,), 2, {})
+    answer = answer_of([found])
+    assert "All models failed to train in seed 2." in answer
+    assert answer.endswith("Train longer or at another learning rate before you add seeds.")
+
+
+def test_a_model_that_fits_only_its_training_set_is_not_at_chance():
+    assert arm([history(0), barely_trained(1, 0.3)], chance=0.12).failed == {}
+
+
+@pytest.mark.parametrize(
+    ("labels", "limit"),
+    [
+        (np.arange(900) % 10, 0.12),
+        (np.arange(100) % 2, 0.6),
+        (np.arange(100) // 95, None),
+        (np.arange(100).reshape(50, 2), None),
+        (np.ones((100, 1), np.float32), None),
+    ],
+)
+def test_chance_is_the_commonest_class_unless_that_dominates(labels, limit):
+    assert chance_limit(Examples(np.zeros((len(labels), 1), np.float32), labels)) == pytest.approx(limit)
 
 
 def test_a_diverged_twin_is_named():

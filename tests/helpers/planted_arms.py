@@ -91,7 +91,7 @@ def completed(history):
     return rows
 
 
-def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), pool=0, **fields):
+def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), pool=0, chance=None, **fields):
     """`rivals` has the histories by factor, with None for a seed that diverged."""
     histories = [*map(completed, histories)]
     by_seed = dict(zip(seeds or range(len(histories)), histories, strict=True))
@@ -100,7 +100,7 @@ def arm(histories, diverged=(), rivals=None, batch=64, twins=TWINS, seeds=(), po
         for factor, own in (rivals or {}).items()
     }
     found = replace(arm_of(batch, by_seed, twins, diverged, pool), lr=0.5, **{"test_examples": 360} | fields)
-    return compared(with_final_models(found, by_seed, finished))
+    return compared(with_final_models(found, by_seed, finished, {"train": chance, "test": chance}))
 
 
 def in_sweep(arms, settings, batches):

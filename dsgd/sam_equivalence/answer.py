@@ -424,7 +424,10 @@ def _seed_advice(arms: Sequence[Arm], place: Some) -> str:
         if total and all(arm.seeds == 1 for arm in undecided):
             return f"one seed decides nothing: start with --seeds {total}"
         if trained < FEW_SEEDS:  # so few seeds hardly tell their variance
-            return f"too few seeds leave {question} open: try --seeds {min(total or NEXT_SEEDS, NEXT_SEEDS)}"
+            if total and total <= NEXT_SEEDS:
+                return f"too few seeds leave {question} open: try --seeds {total}"
+            needed = f"about {total}" if total else f"over {most_feasible(trained)}"
+            return f"deciding {question} may take {needed} seeds: try --seeds {NEXT_SEEDS} for a better estimate"
         if total is None:
             if name == "generalisation":
                 question += f" on {_span([arm.test_examples for arm in undecided], ',')} examples"

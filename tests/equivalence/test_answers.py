@@ -226,6 +226,13 @@ def test_the_advice_on_a_larger_rate_names_its_batch_size(small):
     assert any("far below its stability threshold at total batch size 16," in note for note in notes)
 
 
+@pytest.mark.parametrize(("total", "said"), [(50, "about 50"), (None, "over 100")])
+def test_the_answer_of_few_seeds_gives_the_estimate_of_the_report(total, said):
+    found = replace(arm(seeds=3), seeds_needed={"generalisation": total})
+    assert rows_of(found)["seeds needed in all: generalisation"] == [said]
+    assert answer_of([found]).endswith(f"the test result may take {said} seeds: try --seeds 10 for a better estimate.")
+
+
 def test_a_result_that_is_decided_against_sam_asks_for_no_seeds():
     found = arm(twin=0.9, scatter=8)
     assert found.values["compared_sharpness_share"].lo < 0.1 < found.values["compared_sharpness_share"].hi

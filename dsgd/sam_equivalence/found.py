@@ -275,6 +275,9 @@ class Found:
             "caveats": [*map(_with_keywords, self.caveats)],
         }
 
+    def __str__(self) -> str:
+        return screen_of(self._python_summary())
+
     def __repr__(self) -> str:
         return screen_of(self._python_summary(), self._next_calls())
 

@@ -34,7 +34,7 @@ from dsgd.sam_equivalence.figure import figure_of, scaling_of
 from dsgd.sam_equivalence.final_models import with_final_models
 from dsgd.sam_equivalence.findings import DSGD, VARIANCE_COLUMN, Arm, History, arm_of
 from dsgd.sam_equivalence.found import COMPARISON, CURVES, FIGURE, SCALING, Found
-from dsgd.sam_equivalence.notes import caveats_of, details_of
+from dsgd.sam_equivalence.notes import baseline_note, caveats_of, details_of
 from dsgd.sam_equivalence.plan import LR_FACTORS, Plan, Rate, Total, naming, plans_of
 from dsgd.sam_equivalence.rivals import (
     draws_from_one_pool,
@@ -126,7 +126,7 @@ def equivalence(
         out: The folder for the runs, report.html, the figures and answer.tex. Finished runs are reused.
         backend: "local" (the default), "processes" or "ray", or a mapping such as `{"name": "ray", "actors": 4}`.
         workers: The maximum number of processes that train runs in parallel, as in `dsgd.sweep`.
-        progress: Print the amount of work first, and show the progress.
+        progress: Describe the data first, and show the progress.
         checkpoint_every: The number of steps between two checkpoints of a run, in addition to one every ten minutes.
         track: A list of experiment loggers: "tensorboard", "wandb" or "mlflow". They need `out`.
         storage: A shared path or a URL such as `s3://bucket/name`. It keeps a copy of `out`, from which the same call
@@ -215,7 +215,8 @@ class EquivalenceJob:
         plans, placed = _prepared(self.plans, folder, trainer)
         if kept.shows_progress:
             cost = cost_of([*plans.values()], _missing(placed), kept.backend, timed=False)
-            say(*_of_others(placed), str(cost), *data_lines(placed.runs.values()))
+            reused = [str(cost)] if cost.missing < cost.runs else []
+            say(*_of_others(placed), *reused, *data_lines(placed.runs.values()))
         facts: dict[str, Any] = {"command": shlex.join(kept.command) or None, "finished": False}
         # A report of other seeds or batches must not outlive an interruption as if it were this one's.
         trainer.mark(
@@ -397,7 +398,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
                     run_key = key.extended("batch", total).extended("seed", run.seed).shown_as(shown)
                     trained[run_key] = histories[run.seed]
                     recorded[run_key] = folders[_label(key, total, run)], run
-        for sentence in dict.fromkeys(_remarks(plan, own, finished)):
+        for sentence in dict.fromkeys(_remarks(plan, own, finished, len(plans) > 1)):
             said.setdefault(sentence, []).append(place_text(own[0].settings))
 
     texts: dict[str, list[str]] = {}
@@ -427,7 +428,7 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     )
 
 
-def _remarks(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[tuple[str, str]]:
+def _remarks(plan: Plan, arms: Sequence[Arm], histories: Sequence[History], in_sweep: bool) -> Iterator[tuple[str, str]]:
     """Yield the broken assumptions and the notes of one setting, each after its heading."""
     kinks = next((row["explained_kinks"] for rows in histories for row in rows if row.get("explained_kinks")), "")
     assumptions = broken(plan.first, kinks)
@@ -435,6 +436,9 @@ def _remarks(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> I
     yield from ((CAVEAT, note) for note in caveats_of(plan, arms, histories))
     if ADAPTIVE in assumptions and any(arm.conclusion in MISSES for arm in arms):
         yield CAVEAT, assumptions[ADAPTIVE]
+    if note := baseline_note(plan, arms):
+        has_row = len(arms) == 1 and not in_sweep  # in the table below the answer
+        yield (CAVEAT if has_row else DETAIL), note
     yield from ((DETAIL, note) for note in details_of(plan, arms, histories))
 
 

@@ -83,6 +83,13 @@ def _at(some: Sequence[Arm], arms: Sequence[Arm]) -> str:
     return f" at {numbered('total batch size', [arm.batch for arm in some])}"
 
 
+def baseline_note(plan: Plan, arms: Sequence[Arm]) -> str:
+    """Say why the SAM baseline has D-SGD's numbers on a small graph; nothing on a larger one."""
+    if plan.run.n > POINTS or not any(arm.seeds and BASELINE in arm.twins for arm in arms):
+        return ""
+    return f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
+
+
 def details_of(plan: Plan, arms: Sequence[Arm], histories: Sequence[History]) -> Iterator[str]:
     """Yield the report's further notes on one setting."""
     rows = [*chain.from_iterable(histories)]
@@ -106,8 +113,6 @@ def _details_of_arm(plan: Plan, arm: Arm, at: str) -> Iterator[str]:
         yield f"{len(arm.diverged)} of {plan.seeds} seeds diverged{at} and are left out, first {arm.diverged[0]}."
     if plan.wants_baseline and BASELINE not in arm.twins:
         yield f"The SAM baseline does not apply to this run{at} ({why_no_baseline(plan.runs[arm.batch][0])})."
-    elif BASELINE in arm.twins and plan.run.n <= POINTS:
-        yield f"With up to {POINTS} nodes the SAM baseline tracks all eigenvalues of W, so it nearly equals D-SGD."
     if reason := UNRESOLVED.get(arm.missing.get("share", "")):
         yield f"The fraction explained is missing{at}, since the gradient difference is lost in {reason}."
     if not arm.seeds:

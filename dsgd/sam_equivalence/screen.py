@@ -13,26 +13,29 @@ from dsgd.sam_equivalence.answer import sentences_of
 from dsgd.sam_equivalence.assumptions import TITLES
 from dsgd.sam_equivalence.clauses import WIDTH, lines_of
 
-HEIGHT = 38  # lines; two more tell the work and the data before the training
+HEIGHT = 38  # lines; up to two more tell the reused runs and the data before the training
 LEAST_TABLE = 8  # lines that no caveat takes from the table
 LEGEND = "The SAM twin is one model perturbed like the replicas. Brackets and ± are 95 % confidence intervals."
 # The commands that draw more of a folder. Only the plane of eigenvectors shows the sharpness that the answer compares.
 NEXT = {"landscape": ("--kind", "eigenvectors", "--out", "landscapes.pdf"), "spectrum": ("--out", "spectra.pdf")}
 
 
-def in_text(summary: Mapping[str, Any], code_options: Sequence[str] = ()) -> str:
-    """Format a summary for the terminal. `code_options`, such as --model, are for the commands that it suggests."""
+def in_text(summary: Mapping[str, Any]) -> str:
+    """Format a folder's summary for a reader who has not just typed its settings."""
     commands = []
     if (folder := summary["folder"]) and any(arm["values"] for arm in summary["arms"]):
         place = f"./{folder}" if str(folder).startswith("-") else str(folder)
-        commands = [shlex.join(["dsgd", name, place, *code_options, *options]) for name, options in NEXT.items()]
-    return screen_of(summary, commands)
+        commands = [shlex.join(["dsgd", name, place, *options]) for name, options in NEXT.items()]
+    return screen_of(summary, commands, recap=[LEGEND, *wrap(summary["setting"], WIDTH, max_lines=2)])
 
 
-def screen_of(summary: Mapping[str, Any], calls: Sequence[str]) -> str:
-    """Return a summary in at most `HEIGHT` lines, which end with the next calls. The answer is never cut."""
+def screen_of(summary: Mapping[str, Any], calls: Sequence[str] = (), recap: Sequence[str] = ()) -> str:
+    """Return a summary in at most `HEIGHT` lines, with a `recap` below the table and the next `calls` at the end.
+
+    The answer is never cut.
+    """
     answer = [line for sentence in sentences_of(summary["answer"]) for line in lines_of(sentence)]
-    context = [LEGEND, *wrap(summary["setting"], WIDTH, max_lines=2)]
+    context = [*recap]
     if summary["assumptions"]:
         titles = ", ".join(TITLES.get(name, name) for name in summary["assumptions"])
         context += wrap(f"The theorem does not cover: {titles}.", WIDTH, max_lines=2)

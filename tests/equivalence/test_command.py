@@ -43,7 +43,10 @@ def test_the_command_answers_continues_and_is_found_again(dsgd_command):
     command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
     assert (status, "One seed decides nothing" in out, "does not cover: non-smooth loss." in out) == (0, True, True)
-    assert err.startswith("1 run of 4 steps with 3 twins, measured once, and 2 centralized runs")
+    assert err.startswith("data: 64 training")
+    assert "Note: With up to 4 nodes the SAM baseline" in out
+    assert not re.search("next:|Data:|The SAM twin is one model", out)
+    assert re.search("Data: digits.*next: +dsgd landscape", dsgd_command("show", "runs/mine")[1], re.DOTALL)
     (first,) = Path("runs/mine/runs").glob("batch*/summary.json")
     written = first.stat().st_mtime_ns
 

@@ -18,7 +18,7 @@ def found_with(notes, caveats=()):
 def test_the_text_has_the_caveats_but_no_other_note():
     without = repr(found_with([]))
     assert repr(found_with(["one", "two"])) == without
-    assert repr(found_with(["one", "two"], ["one"])) == f"{without}\nNote: one"
+    assert repr(found_with(["one", "two"], ["one"])) == f"{without}\n\nNote: one"
 
 
 def test_the_markdown_ends_with_notes_only_if_there_are_some():

@@ -24,12 +24,11 @@ from dsgd.config_parsing import ConfigError
 from dsgd.config_parsing.typed_settings import TypedSettings
 from dsgd.errors import bad_value
 from dsgd.provenance import fingerprint
-from dsgd.provenance.plugins import named
 from dsgd.recording.stored.opening import open_run
 from dsgd.recording.stored.policy import SAME_EXAMPLES, Purpose, require
 from dsgd.sam_equivalence.found import Found
 from dsgd.sam_equivalence.measure import EquivalenceJob, estimate
-from dsgd.sam_equivalence.screen import in_text
+from dsgd.sam_equivalence.screen import screen_of
 from dsgd.storage.run_folder import RUNS, valid_name
 from dsgd.sweeps.jobs import check_job, execute
 from dsgd.training.run import Run
@@ -107,7 +106,7 @@ def _numbers(option: str, text: str | None, kind: type, expected: str) -> tuple[
 def show(as_json: bool, found: Found) -> None:
     """Print the answer. Raise typer.Exit if all runs diverged."""
     summary = found.summary()
-    output.show(summary, in_text(summary, named()), as_json)
+    output.show(summary, screen_of(summary), as_json)
     if all(arm.conclusion == "diverged" for arm in found.arms.values()):
         raise typer.Exit(1)
 

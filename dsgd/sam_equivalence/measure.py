@@ -428,7 +428,9 @@ def _found(plans: Plans, folders: Mapping[str, Path], folder: Path | None) -> Fo
     )
 
 
-def _remarks(plan: Plan, arms: Sequence[Arm], histories: Sequence[History], in_sweep: bool) -> Iterator[tuple[str, str]]:
+def _remarks(
+    plan: Plan, arms: Sequence[Arm], histories: Sequence[History], in_sweep: bool
+) -> Iterator[tuple[str, str]]:
     """Yield the broken assumptions and the notes of one setting, each after its heading."""
     kinks = next((row["explained_kinks"] for rows in histories for row in rows if row.get("explained_kinks")), "")
     assumptions = broken(plan.first, kinks)

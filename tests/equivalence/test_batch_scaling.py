@@ -144,13 +144,13 @@ def net(shape, classes):
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
-    run = small(model=net, lr=0.2, steps=4)
+    run = small(model=net, lr=0.1, steps=16)
     found = dsgd.equivalence(run, batches=[16, 32], rate="scaled", **QUICK, out=tmp_path)
     train, expected = run.task.data.load().train, []
     x, y = torch.from_numpy(train.x[:16]).double(), torch.from_numpy(train.y[:16])
-    for total, lr in ((16, 0.2), (32, 0.4)):
+    for total, lr in ((16, 0.1), (32, 0.2)):
         variances = []
-        for steps in (1, 3):
+        for steps in (4, 12):
             settings = {"algorithm": "centralized", "batch_size": total // 4, "lr": lr, "steps": steps}
             module = dsgd.train(run, **settings).model()
             losses = nn.functional.cross_entropy(module(x), y, reduction="none")
@@ -168,8 +168,9 @@ def test_centralized_sgds_regulariser_is_that_of_plain_pytorch(small, tmp_path):
     assert re.search(r"\((\w+\.svg)\)", Path(tmp_path, "report.md").read_text("utf-8"))[1] == "scaling.svg"
     assert {path.name for path in tmp_path.glob("scaling.*")} == {"scaling.svg", "scaling.pdf"}
     stored = json.loads(Path(tmp_path, "equivalence.json").read_text("utf-8"))
-    assert re.search(r"\n16 +0.2 .*\n32 +0.4 ", stored["overview"])
-    assert (stored["overview"] in str(found), str(found).count("The SAM twin is one model")) == (True, 1)
+    assert re.search(r"\n16 +0.1 .*\n32 +0.2 ", stored["overview"])
+    assert (stored["overview"] in str(found), "next:" in str(found), "next:" in repr(found)) == (True, False, True)
+    assert "The SAM twin is one model" in page
 
     assert "One seed decides nothing: start with --seeds 5." in found.answer
 

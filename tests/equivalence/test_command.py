@@ -40,7 +40,7 @@ def realistic(shape, classes):
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_command_answers_continues_and_is_found_again(dsgd_command):
-    command = ("equivalence", *RUN, *QUICK, "--out", "runs/mine", "--seeds")
+    command = ("equivalence", *RUN, "lr=0.5", "steps=40", *QUICK, "--out", "runs/mine", "--seeds")
     status, out, err = dsgd_command(*command, "1")
     assert (status, "One seed decides nothing" in out, "does not cover: non-smooth loss." in out) == (0, True, True)
     assert err.startswith("data: 64 training")

@@ -51,7 +51,7 @@ def test_a_sweep_gives_one_table_and_one_figure_and_is_resumed(dsgd_command, mon
 @pytest.mark.usefixtures("undrawn")
 def test_an_arm_of_a_sweep_has_the_numbers_of_its_run_with_or_without_the_baseline(small):
     task = {"name": "digits", "train_size": 64, "test_size": 20}
-    runs = dsgd.grid(lambda n: small(n=n, steps=2, task=task, model="linear"), n=[2, 4])
+    runs = dsgd.grid(lambda n: small(n=n, lr=0.5, steps=8, task=task, model="linear"), n=[2, 4])
     swept = dsgd.equivalence(runs, batches=[16, 32], **QUICK)
     alone = dsgd.equivalence(runs[Key(n=4)], batches=[16, 32], baseline=False, **QUICK)
     assert [*swept.arms] == [Key(n=n, batch=batch) for n in (2, 4) for batch in (16, 32)]

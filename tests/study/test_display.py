@@ -15,6 +15,7 @@ import dsgd
 from dsgd.errors import InputError, KnobError
 from dsgd.reports import figures
 from dsgd.sam_equivalence import found as found_module
+from dsgd.sam_equivalence.screen import in_text
 from dsgd.study import Key, Results
 
 pytestmark = pytest.mark.filterwarnings("error")
@@ -191,7 +192,7 @@ def test_an_equivalence_displays_and_leads_on_in_python(found):
     assert found._repr_html_().count("<img ") == 4
     assert found.figure._repr_svg_().startswith("<svg")
     assert not re.search(r"--[a-z]", repr(found) + found._repr_html_())
-    assert "next:   dsgd landscape" in found_module.in_text(found.summary())
+    assert "next:   dsgd landscape" in in_text(found.summary())
     run_next_calls(found=found)
     run_next_calls(arm=found.arms[32])
     assert pickle.loads(pickle.dumps(found)).answer == found.answer
@@ -202,7 +203,7 @@ def test_an_equivalence_displays_and_leads_on_in_python(found):
 @pytest.mark.thorough
 def test_all_plots_of_an_equivalence_take_axes(found):
     plots = [
-        (5, found.plot),
+        (3, found.plot),
         (2, found.plot_scaling),
         (4, found.plot_curves),
         (2, found.plot_comparison),

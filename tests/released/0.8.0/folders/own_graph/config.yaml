@@ -1,0 +1,89 @@
+name: own_graph
+task:
+  name: digits
+  train_size: 48
+  test_size: 16
+  split: 0
+  centred: false
+  partition: {name: iid}
+model:
+  name: mlp
+  widths: [1]
+  activation: tanh
+  norm: none
+  init: uniform
+topology:
+  n: 4
+  schedule:
+    name: explicit
+    rows: [0, 0, 1, 1, 2, 2, 2, 3, 3, 3]
+    columns: [0, 2, 1, 3, 0, 2, 3, 1, 2, 3]
+    weights: [0.6666666666666667, 0.3333333333333333, 0.6666666666666667, 0.3333333333333333, 0.3333333333333333, 0.33333333333333337,
+      0.3333333333333333, 0.3333333333333333, 0.3333333333333333, 0.33333333333333337]
+    annotations: '{"names":["Cairo","Lima","Oslo","Tokyo"]}'
+algorithm: consensus
+local_steps: 1
+gossip: {name: once}
+gradient: {name: plain}
+optimizer: {name: sgd, momentum: 0.0, nesterov: false, weight_decay: 0.0, decay: all}
+learning_rate: {name: constant, lr: 0.1}
+twins: []
+batch_size: 4
+gradient_noise: 0.0
+steps: 4
+seed: 0
+dtype: float64
+not_finite: stop
+measure_every: null
+snapshot_every: 0
+metrics:
+- {name: consensus, every: null, offsets: false}
+- name: accuracy
+  train_examples: 10000
+  every: null
+  replicas: true
+  replica_examples: 0
+  exact: []
+  sample: 256
+  only_sample: false
+  final_twins: []
+  each_example: false
+- {name: running_loss, every: null}
+running_statistics: mix
+starts: same
+pretraining: {name: scratch, seed: null}
+loss: {name: of_task}
+augment: []
+clip_norm: 0.0
+micro_batch_size: 0
+precision: full
+compile: false
+all_reduce: false
+plain: false
+fair_twins: true
+deterministic: false
+epochs: null
+optimizer_state: local
+borrow_preconditioner: false
+local_parameters: []
+own_tests: false
+keep_best: ''
+links: {name: reliable}
+network: null
+attack: {name: none}
+aggregation: {name: weighted_mean}
+seconds: null
+early_stopping: null
+fusion: auto
+lr_scaling: null
+max_staleness: null
+rounds: null
+local_epochs: null
+evaluation: light
+tokens: null
+whole_rounds: true
+checkpoint_every: 0
+on_full_disk: continue
+checkpoint_minutes: 10.0
+final_state_mb: 0
+backend: {name: local, device: auto}

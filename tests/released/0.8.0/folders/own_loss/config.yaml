@@ -1,0 +1,80 @@
+name: own_loss
+task:
+  name: text
+  domain: prose
+  context: 4
+  train_size: null
+  test_size: 4000
+  labels: each
+  file: input.txt
+  test_file: null
+  token_dtype: null
+  vocabulary: null
+  partition: {name: iid}
+model: {name: Bigram, sha256: ae467f02e0493eed2b529922de611648cdecbcdbd88a575d13356380d5d63a7e, smooth: false}
+topology:
+  graph: {name: ring, seed: 0}
+  weights: auto
+  allow_disconnected: false
+  n: 2
+  schedule: {name: static}
+algorithm: consensus
+local_steps: 1
+gossip: {name: once}
+gradient: {name: plain}
+optimizer: {name: sgd, momentum: 0.0, nesterov: false, weight_decay: 0.0, decay: all}
+learning_rate: {name: constant, lr: 0.1}
+twins: []
+batch_size: 2
+gradient_noise: 0.0
+steps: 15
+seed: 0
+dtype: float64
+not_finite: stop
+measure_every: 5
+snapshot_every: 0
+metrics:
+- {name: consensus, every: null, offsets: false}
+- name: token_loss
+  every: null
+  replicas: true
+  exact: []
+- {name: running_loss, every: null}
+running_statistics: mix
+starts: same
+pretraining: {name: scratch, seed: null}
+loss: {name: of_task}
+augment: []
+clip_norm: 0.0
+micro_batch_size: 0
+precision: full
+compile: false
+all_reduce: false
+plain: false
+fair_twins: true
+deterministic: false
+epochs: null
+optimizer_state: local
+borrow_preconditioner: false
+local_parameters: []
+own_tests: false
+keep_best: ''
+links: {name: reliable}
+network: null
+attack: {name: none}
+aggregation: {name: weighted_mean}
+seconds: null
+early_stopping: null
+fusion: auto
+lr_scaling: null
+max_staleness: null
+rounds: null
+local_epochs: null
+evaluation: light
+tokens: null
+whole_rounds: true
+checkpoint_every: 0
+on_full_disk: continue
+checkpoint_minutes: 10.0
+final_state_mb: 0
+backend: {name: local, device: auto}

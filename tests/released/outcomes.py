@@ -181,6 +181,10 @@ def custom_code(copy):
             return {"model": copy.program.frozen_body}
         case "loss" | "loss_sweep":
             return {"model": copy.program.Net}
+        case "estimates":
+            return {"model": copy.program.patches}
+        case "own_loss":
+            return {"model": copy.program.Bigram}
         case "custom_attack":
             return {"run": copy.program.runs()[copy.name]}
         case "held_out":
@@ -431,6 +435,17 @@ def longer(copy, attempt):
     assert resumed_at(copy.path) == [12]
     check_row(read_history(copy.path)[-1], read_lines("longer.jsonl")[-1])
     torch.testing.assert_close(dict(read_ensemble(copy.path)), load_file("longer.safetensors"), rtol=1e-4, atol=1e-6)
+
+
+def as_long_as_extended(copy, attempt):
+    """An interrupted extension goes on from its checkpoint, and replaces the finished result."""
+    attempt.succeeded()
+    extended = copy.frozen.with_name("extended")
+    assert resumed_at(copy.path) == [10, 12]
+    assert not (copy.path / ".longer").exists()
+    for now, then in zip(read_history(copy.path), read_lines(extended / "metrics.jsonl"), strict=True):
+        check_row(now, then)
+    torch.testing.assert_close(dict(read_ensemble(copy.path)), load_file(extended / WEIGHTS), rtol=1e-4, atol=1e-6)
 
 
 def trained_alike(copy, attempt):
@@ -733,6 +748,31 @@ def reused_with_best_values(copy, attempt):
         assert attempt.value.best(run=name) == then["best"]
 
 
+def has_added_metrics(copy, attempt):
+    results = attempt.succeeded()
+    stored = [read_json(run / "added_metrics.json")["metrics"] for run in finished_runs(copy.frozen)]
+    for position, column in enumerate(("lambda_max", "weight_norm")):
+        first, second = (metrics[position]["columns"][column] for metrics in stored)
+        assert results.final(column).mean == pytest.approx((first + second) / 2)
+
+
+def reused_with_added_metrics(copy, attempt):
+    reused(copy, attempt)
+    has_added_metrics(copy, attempt)
+
+
+def reused_with_same_rate(copy, attempt):
+    reused(copy, attempt)
+    assert attempt.value.rate() == read_json("choices.json")["tuned"]
+
+
+def reused_with_same_verdict(copy, attempt):
+    reused(copy, attempt)
+    found, then = attempt.value, read_json("choices.json")
+    assert (found.rival, found.winner) == (then["rival"], then["winner"])
+    assert {name: found.tuned.best(run=name) for name in then["best"]} == then["best"]
+
+
 # Equivalences
 
 
@@ -765,6 +805,15 @@ def reused_with_regularisers(copy, attempt):
         # The release omitted the factor of drawing from 48 examples without replacement.
         for name, factor in (("regulariser", 1), ("regulariser_centralized", (48 - arm["batch"]) / 47)):
             assert arms[arm["batch"]].values[name].estimate == pytest.approx(factor * arm["values"][name]["estimate"])
+
+
+def reused_with_same_values(copy, attempt):
+    reused(copy, attempt)
+    arms, stored = attempt.value.arms, read_json(copy.frozen / "equivalence.json")["arms"]
+    assert [arm["batch"] for arm in stored] == [*arms] == [6, 12]
+    for arm in stored:
+        for name in ("regulariser", "regulariser_centralized", "test_loss_fair_twin"):
+            assert arms[arm["batch"]].values[name].estimate == pytest.approx(arm["values"][name]["estimate"])
 
 
 # What a finished run stores
@@ -982,4 +1031,12 @@ def equal_to_new_runs(copy, attempt):
             new[name] = new[name].with_settings(**{"task.train_size": runs[name].task.data.train_size})
         assert runs[name] == new[name]
         assert runs[name].with_settings(seed=1) == new[name].with_settings(seed=1)
+        check_row(dsgd.train(runs[name]).history[-1], then)
+
+
+def equal_to_default_runs(copy, attempt):
+    """The pickle's release had today's defaults."""
+    runs = attempt.succeeded()
+    assert runs == copy.program.pickled()
+    for name, then in read_json("pickled_runs.json").items():
         check_row(dsgd.train(runs[name]).history[-1], then)

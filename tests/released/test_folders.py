@@ -47,13 +47,15 @@ def interrupted(names):
     return " ".join(f"interrupted_{name}" for name in names.split())
 
 
-ALL = "0.1-0.7"
+ALL = "0.1-0.8"
 RUNS = "own_graph plugin batch_norm table final_state all_files geometry peers plain_files clients fine_tuned fruit"
-RUNS += " workers listed text"
-SWEEPS = "own_sweep grown_sweep kept methods"
+RUNS += " workers listed text estimates epochs own_loss attack gradient_time transform twins warm_start"
+RUNS += " extended extending"
+SWEEPS = "own_sweep grown_sweep kept methods measured benchmark"
 BY_COMMAND = interrupted("attacked ad_psgd twins baseline overlapped compressed_diloco patience private stale")
-BY_COMMAND += " " + interrupted("lossy_ad_psgd scaled text")
+BY_COMMAND += " " + interrupted("lossy_ad_psgd scaled text epochs table attack gradient_time warm_start")
 BY_CODE = interrupted("own_model lazy_data plain_files peers clients registered logging listed")
+BY_CODE += " " + interrupted("estimates own_loss transform")
 INTERRUPTED = f"interrupted interrupted_diloco {BY_COMMAND} {BY_CODE}"
 WRONG = "links loss held_out validated units units_synchronous header clients lists"
 NAMED_NODES = "synchronous asynchronous budget networkx other_names thousands"
@@ -165,6 +167,9 @@ def language_row(folders, operation, outcome, thorough=""):
     return Row("0.7", folders, operation, outcome, "language", thorough)
 
 
+# Runs of 0.8 with what that release stores for the first time, or differently. Each has an interrupted folder too.
+OF_0_8 = "estimates epochs table clients own_loss attack gradient_time transform twins warm_start"
+
 TABLE = [
     # Every folder gives what it has stored: history, weights, model and tables.
     Row(ALL, f"finished {RUNS} sweep {SWEEPS} study equivalence batches tuned", o.load_each_run, o.whole),
@@ -176,11 +181,11 @@ TABLE = [
     Row(ALL, interrupted(WRONG), "show {}", o.shown, "wrong"),
     # Every folder has a report.
     Row(ALL, "finished sweep", o.report, o.reported),
-    Row(ALL, f"{RUNS} {SWEEPS} rates storage", o.report, o.reported),
+    Row(ALL, f"{RUNS} {SWEEPS} rates storage", o.report, o.reported, thorough="0.8"),
     Row("0.1-0.6", "study equivalence", o.report, o.reported),
     Row(ALL, INTERRUPTED, o.report, o.reported, thorough=ALL),
     Row(ALL, "tuned interrupted_equivalence batches", o.report_each_run, o.each_reported, thorough=ALL),
-    Row("0.7", "study", o.report_each_run, o.each_reported),
+    Row("0.7-0.8", "study", o.report_each_run, o.each_reported, thorough="0.8"),
     Row("0.6", "interrupted", o.report, o.reported, "stacks"),
     Row("0.3", f"{NAMED_NODES} sweep", o.report, o.reported, "named_nodes"),
     Row(ALL, f"{WRONG} loss_command loss_sweep", o.report, o.reported, "wrong"),
@@ -192,9 +197,9 @@ TABLE = [
     Row(ALL, "batch_norm", "run {}/config.yaml --plugin normalised.py --out again", o.trained_alike),
     # A run continues to the numbers that its release reached.
     Row("0.1-0.5", "interrupted", "resume {} --other-version", o.continued_in_float32),
-    Row("0.6-0.7", "interrupted", "resume {}", o.continued),
+    Row("0.6-0.8", "interrupted", "resume {}", o.continued),
     Row("0.2-0.5", "interrupted_diloco", "resume {} --other-version", o.continued_inside_a_round),
-    Row("0.3-0.7", BY_COMMAND, "resume {}", o.continued),
+    Row("0.3-0.8", BY_COMMAND, "resume {}", o.continued),
     Row("0.3", "interrupted_own_model", o.resume_program("own_model"), o.continued),
     Row("0.4-0.5", "interrupted_own_model", o.with_old_import(o.resume_program("own_model")), o.continued),
     Row("0.4-0.5", "interrupted_own_model", o.resume_program("own_model"), o.refused("own_runs.py was edited")),
@@ -297,6 +302,11 @@ TABLE = [
     language_row("tuned", o.call("tune"), o.reused),
     language_row("equivalence", "show {}", o.prints_answer),
     language_row("equivalence", o.call("equivalence"), o.reused),
+    # A run of 0.8 keeps its steps, learning rate, seconds, shards and classes, and continues alike.
+    Row("0.8", f"{OF_0_8} extended", o.load_with_run, o.as_trained),
+    Row("0.8", interrupted("estimates clients own_loss transform"), o.resume_own_run, o.continued),
+    # An interrupted extension of a finished run continues too.
+    Row("0.8", "extending", "resume {} steps=15", o.as_long_as_extended),
     # Sweeps, tunings and studies reuse their finished runs, and continue the others.
     Row(ALL, "sweep", "show {}", o.prints("ring", "complete")),
     Row(ALL, "sweep", o.compare_runs, o.prints("ring", "complete")),
@@ -319,16 +329,22 @@ TABLE = [
     Row("0.6", "tuned", o.resume_without_last_trial, o.has_last_trial_again),
     Row("0.7", "methods", o.load_runs, o.has_tuned_values),
     Row("0.7", "methods", o.tune_and_sweep, o.reused_with_best_values),
+    Row("0.8", "sweep", o.call("sweep"), o.reused),
+    Row("0.8", "measured", o.load_runs, o.has_added_metrics),
+    Row("0.8", "measured", o.call("measured"), o.reused_with_added_metrics),
+    Row("0.8", "tuned", o.call("tune"), o.reused_with_same_rate),
+    Row("0.8", "benchmark", o.call("benchmark"), o.reused_with_same_verdict),
     Row("0.1", "study", STUDY, o.has_same_claim),
-    Row("0.2-0.7", "study", STUDY, o.reused_with_same_claim),
+    Row("0.2-0.8", "study", STUDY, o.reused_with_same_claim),
     # An older equivalence keeps its answer and its report.
-    Row("0.3-0.7", "equivalence batches", "show {}", o.prints_answer),
+    Row("0.3-0.8", "equivalence batches", "show {}", o.prints_answer),
     Row("0.3-0.6", "equivalence", "resume {}", o.keeps_answer),
     Row("0.3-0.5", "equivalence", f"{EQUIVALENCE} --out {{}}", o.keeps_answer),
     Row("0.6", "equivalence", o.call("equivalence"), o.keeps_answer),
     Row("0.4-0.5", "interrupted_equivalence", "resume {}", o.refused("new folder")),
     Row("0.5", "equivalence", o.load_second_seed, o.has_twins),
     Row("0.7", "batches", o.call("equivalence"), o.reused_with_regularisers),
+    Row("0.8", "batches", o.call("equivalence"), o.reused_with_same_values),
     # A finished run has all else that it stored, also without the user's files.
     Row(ALL, "finished", "probe {} --json", o.has_third_order),
     Row(ALL, "finished", "probe {} --step 15 --json", o.has_third_order),
@@ -348,6 +364,7 @@ TABLE = [
     Row("0.7", "text", o.load_without("input.txt"), o.converts_characters),
     Row("0.7", "listed", o.load_listed, o.has_listed_rows),
     Row("0.3-0.7", "runs.pickle", o.unpickle, o.equal_to_new_runs),
+    Row("0.8", "runs.pickle", o.unpickle, o.equal_to_default_runs),
 ]
 
 
@@ -369,6 +386,9 @@ def copy(frozen, dsgd_command, own_parts, tmp_path, monkeypatch):
         shutil.copytree(frozen, tmp_path / frozen.name)
     if frozen.name.endswith(("refitted", "other_clients")):  # the run that they have started from
         shutil.copytree(frozen.with_name("source"), tmp_path / "source")
+
+    if frozen.name.endswith("warm_start"):
+        shutil.copytree(frozen.with_name("table"), tmp_path / "table")
 
     modules = [*tmp_path.glob("*.py")]
     for file in modules:

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from argparse import ArgumentParser
 from pathlib import Path
 
 from dsgd.data.builtin.fashion_mnist import FILES, IMAGES, INSTALLED
@@ -50,7 +51,9 @@ def _done(command: list[str], folder: Path) -> None:
 
 def main(arguments: list[str]) -> int:
     """Return the exit status: 0 if the files are in the folder, 1 with a message on stderr if not."""
-    target = Path(arguments[0] if arguments else "data/fashion-mnist")
+    parser = ArgumentParser(description="Unpack the four IDX files of Fashion-MNIST from Debian's package.")
+    parser.add_argument("folder", nargs="?", type=Path, default="data/fashion-mnist", help="default: %(default)s")
+    target = parser.parse_args(arguments).folder
     try:
         files = fetched(target)
     except (RuntimeError, ValueError, OSError) as error:

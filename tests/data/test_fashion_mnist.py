@@ -105,6 +105,13 @@ def test_fetch_says_why_it_cannot(tmp_path, monkeypatch, capsys):
     assert not (tmp_path / "target").exists()
 
 
+def test_fetch_takes_no_option_for_a_folder(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(SystemExit, match="0"):
+        fetch.main(["--help"])
+    assert "data/fashion-mnist" in capsys.readouterr().out
+
+
 def test_fetch_says_what_apt_get_said(tmp_path, monkeypatch, capsys):
     false_apt = tmp_path / "apt-get"
     false_apt.write_text("#!/bin/sh\necho 'E: Unable to locate package' >&2\nexit 100\n")

@@ -181,7 +181,9 @@ class KeptRuns(Execution):
             gone = {*replacements(self.folder, [*placed.earlier, request])}
             if gone:
                 gone -= {*replacements(self.folder, placed.earlier)}
-            if count := len(gone.intersection(names_in(self.folder / "runs"))):
+            count = len(gone.intersection(names_in(self.folder / "runs")))
+            are_trials = self.job is not None and self.job.kind == "tuning"  # which no table of results has
+            if count and not are_trials:
                 earlier = f"{count} earlier run{'s' * (count > 1)}"
                 say(f"these runs replace {earlier} in tables and means; nothing is deleted from {self.folder}")
             yield

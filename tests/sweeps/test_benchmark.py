@@ -97,7 +97,8 @@ def test_the_answer_does_not_hide_a_loss_to_a_baseline_that_tuned_worse(rivals_l
     methods = {"ours": (BASE + NOISE, 100, 0.8, 3), "tuned": (BASE + rivals_lead, 100, 0.7, 3)}
     found = made_up(methods | {"stronger": (BASE + 0.2, sent, 0.6, 3)})
     assert found.rival == "tuned"
-    assert ("ours loses to stronger, which tuned no better" in found.answer) == is_named
+    assert found.answer.startswith("ours loses to stronger, a baseline that sends at most 5 % more") == is_named
+    assert ("tuned, the best such baseline in the tuning" in found.answer) == is_named
 
 
 def test_the_answer_has_the_tables_p_value():
@@ -207,7 +208,7 @@ def test_on_a_directed_graph_the_rejected_baselines_are_listed_and_the_others_tr
 
 
 @pytest.mark.slow
-def test_after_an_edit_only_that_method_trains_again(tmp_path, own_parts):
+def test_after_an_edit_only_that_method_trains_again(tmp_path, own_parts, capsys):
     def verdict(factor):
         (file := tmp_path / f"mine_{factor}.py").write_text(SOURCE % factor)
         run = CONVEX.with_settings(algorithm=runpy.run_path(str(file))["Mine"]())
@@ -216,6 +217,7 @@ def test_after_an_edit_only_that_method_trains_again(tmp_path, own_parts):
 
     first, before = verdict(1)
     second, after = verdict(4)
+    assert re.findall(r"these runs replace (\d+) earlier", capsys.readouterr().err) == ["3"]
     assert before.items() < after.items()
     assert all("Mine" in file.with_name("config.yaml").read_text() for file in after.keys() - before.keys())
     assert first.tuned.best(run="Mine") != second.tuned.best(run="Mine")

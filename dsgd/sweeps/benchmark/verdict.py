@@ -30,7 +30,7 @@ BYTES = "bytes_sent"
 AVERAGED, REPLICAS = "_mean_model", "_replicas_mean"
 AS_MUCH = 1.05  # a baseline that sends up to this multiple of the user's bytes sends as much
 LEVEL = 0.05
-UNBROKEN = re.compile(r"\S+ \[.*?\]|p [=<] ")  # an interval or a p-value stays on its line
+UNBROKEN = re.compile(r"\S+ \[.*?\]|p [=<] |\d %")  # an interval, p-value or percentage stays on its line
 NO_BREAK = "\N{NO-BREAK SPACE}"
 WIDTH = 120  # characters of the printed answer's lines
 ROUNDING_POWER = 1.5  # a squared error that has shrunk by this power of the machine epsilon is mostly rounding
@@ -75,13 +75,15 @@ class Benchmark:
         described = "the best baseline that sends at most 5 % more"
         if not self._sends_as_much(rival):
             described = f"the best baseline, which sends {self._traffic(rival)}"
-        sentences = [self._comparison(rival, described, self._scores)]
 
+        sentences = []
         # Two tuning seeds can misjudge which baseline is best. The p-values are corrected over all of them.
         stronger = [name for name in self._ranked if self._sends_as_much(name) and self._lead(name) < 0]
         if stronger and rival not in stronger:
-            described = "which tuned no better and also sends at most 5 % more"
-            sentences.append(self._comparison(stronger[0], described, self._scores[:1]))
+            sentences.append(self._comparison(stronger[0], "a baseline that sends at most 5 % more", self._scores[:1]))
+            described = "the best such baseline in the tuning"
+        sentences.append(self._comparison(rival, described, self._scores))
+
         if self._tuning_scores[best] > self._tuning_scores[rival]:
             described = f"which tuned better and sends {self._traffic(best)}"
             sentences.append(self._comparison(best, described, self._scores[:1]))

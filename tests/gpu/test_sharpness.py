@@ -24,7 +24,7 @@ def test_the_sharpness_is_that_of_the_cpu(gpu):
         per_replica([pairs[:4], pairs[4:]], pairs),
         StabilityEdge(products=3, replicas=False, every=0, tolerance=0.002, fixed_scale=True),
     )
-    run = dsgd.Run(task=task, model=model, n=2, batch_size=4, steps=1, metrics=(metric,))
+    run = dsgd.Run(task=task, model=model, loss="cross_entropy", n=2, batch_size=4, steps=1, metrics=(metric,))
     found, wanted = (result.history[-1] for result in train_on_both(run))
     for column in "edge_lambda_max", "edge_training_lambda_max", "edge_fixed_lambda_max":
         assert found[column] == pytest.approx(wanted[column], rel=1e-3)

@@ -97,19 +97,7 @@ def place(
     own = {
         label: f"{prefixes[label]}-{one.digest[:SHORT]}" if prefixes else one.digest for label, one in entries.items()
     }
-    by_digest, by_settings = defaultdict(list), defaultdict(list)
-    for old in stored:
-        by_digest[old.digest].append(old.name)
-    if any(entry.digest not in by_digest for entry in entries.values()):
-        for old in stored:
-            by_settings[settings_text(old.config)].append(old)
-    taken = {name: entry.digest for entry in entries.values() for name in by_digest[entry.digest]}
-    for label, entry in entries.items():
-        same = by_digest[entry.digest]
-        if by_settings and not same:  # another version of dsgd may have stored it
-            alike = by_settings[settings_text(entry.config)]
-            same = [old.name for old in alike if _has_contents(folder, old, entry, runs[label])]
-            same = [name for name in same if taken.setdefault(name, entry.digest) == entry.digest]
+    for label, same in _stored_names(folder, stored, entries, runs):
         if same and own[label] not in same:
             own[label] = min(same, key=len)
     stop_digests = stop_digests or {}
@@ -127,6 +115,26 @@ def place(
         tuned=request.get("tuned") or _tuned_values(runs, keys or {}),
     )
     return Placed(runs, folders, Request([*entries.values()], **request), earlier, stop_digests)
+
+
+def _stored_names(
+    folder: Path, stored: Sequence[Entry], entries: Mapping[str, Entry], runs: Mapping[str, Run]
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield each run's label with the names of the stored folders that hold it."""
+    by_digest, by_settings = defaultdict(list), defaultdict(list)
+    for old in stored:
+        by_digest[old.digest].append(old.name)
+    if any(entry.digest not in by_digest for entry in entries.values()):
+        for old in stored:
+            by_settings[settings_text(old.config)].append(old)
+    taken = {name: entry.digest for entry in entries.values() for name in by_digest[entry.digest]}
+    for label, entry in entries.items():
+        same = by_digest[entry.digest]
+        if by_settings and not same:  # another version of dsgd may have stored it
+            alike = by_settings[settings_text(entry.config)]
+            same = [old.name for old in alike if _has_contents(folder, old, entry, runs[label])]
+            same = [name for name in same if taken.setdefault(name, entry.digest) == entry.digest]
+        yield label, same
 
 
 def _has_earlier_defaults(entry: Entry) -> bool:

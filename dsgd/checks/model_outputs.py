@@ -41,7 +41,7 @@ def inspect_outputs(data: DataSet, module: nn.Module, real: RealModule, may_be_i
         try:
             with drawing(0, x.device):
                 outputs = real.evaluate(partial(_inspect, data, call), x)
-                if outputs.item is None:
+                if not outputs.is_wrapped:
                     return outputs
                 return replace(outputs, has_penalty=real.evaluate(partial(_has_penalty, call), x))
         except Exception as error:
@@ -63,7 +63,7 @@ def _inspect(data: DataSet, call: Call, module: nn.Module, x: Tensor) -> ModelOu
             return ModelOutputs(call.tokens)
         outputs = returned[call.item]
 
-    found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)))
+    found = ModelOutputs(call.tokens, call.item, _is_single(data, outputs, len(x)), is_wrapped=returned is not outputs)
     if isinstance(returned, tuple | list):
         found = replace(found, others_are_none=sum(output is not None for output in returned) == 1)
     if data.targets == "numbers" and not 0 <= data.train.y.min() <= data.train.y.max() <= 1:
@@ -98,8 +98,8 @@ def _has_penalty(call: Call, module: nn.Module, x: Tensor) -> bool:
         return False
     if isinstance(returned, Mapping):
         returned = [*returned.values()]
-    if not isinstance(returned, tuple | list):
-        return False
+    elif not isinstance(returned, tuple | list):  # an object with `logits`
+        returned = [*getattr(returned, "__dict__", {}).values()]
     tensors = [value for value in returned if isinstance(value, torch.Tensor)]
     return any(tensor.numel() == 1 and tensor.requires_grad for tensor in tensors)
 

@@ -1,8 +1,10 @@
 """dsgd chooses the loss that fits a module's outputs, and trains as a plain PyTorch loop does with that loss."""
 
 import warnings
+from collections import namedtuple
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -155,6 +157,9 @@ def test_a_margin_for_an_optional_label_is_not_dropped():
     [
         lambda z: (z, z.square().mean()),
         lambda z: {"scores": z, "penalty": z.square().mean()},
+        lambda z: {"logits": z, "penalty": z.square().mean()},
+        lambda z: SimpleNamespace(logits=z, penalty=z.square().mean()),
+        lambda z: namedtuple("Outputs", "logits penalty")(z, z.square().mean()),
         lambda z: (z, z.square().mean() if z.requires_grad else None),
     ],
 )

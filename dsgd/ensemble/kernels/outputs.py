@@ -32,7 +32,8 @@ class ModelOutputs:
         normalized: The probabilities sum to 1 over the classes.
         changes_in_evaluation: The outputs are logits in training mode, and probabilities in evaluation mode.
         others_are_none: All values beside the `item` are None.
-        has_penalty: In training mode, one of those values is a scalar with a gradient.
+        is_wrapped: The module returns its outputs in a tuple, a dict or another object.
+        has_penalty: In training mode, that object also holds a scalar with a gradient.
     """
 
     tokens: bool = False
@@ -42,6 +43,7 @@ class ModelOutputs:
     normalized: bool = False
     changes_in_evaluation: bool = False
     others_are_none: bool = False
+    is_wrapped: bool = False
     has_penalty: bool = False
 
 

@@ -112,7 +112,7 @@ def check_readme():
 
 def check_dropout():
     printed = run_python(WITH_DROPOUT)
-    assert "D-SGD's final model" in printed, printed
+    assert "times as sharp" in printed, printed
     assert Path("runs/mine/report.html").is_file()
     return "a model with dropout has the expected accuracy; dsgd.equivalence answers"
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 import math
 import time
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
@@ -436,7 +437,6 @@ class NumberedWorker:
     def __init__(self, place: Place, number: int, nodes: ClusterNodes) -> None:
         self.place, self.nodes = place, nodes
         self.host = place.host
-        self.is_working = declared(PlaceTraits, place).is_working
         self.name = nodes.name(number, place.host)
 
     def end(self) -> None:
@@ -446,16 +446,25 @@ class NumberedWorker:
         answer = self.place.ask(method, *arguments)
 
         def answered(seconds: float) -> Any:
-            try:
+            with self._named_in_errors():
                 return answer(seconds)
-            except PlaceLost as lost:
-                lost.args = (self.blame(f" was lost: {lost}"),)
-                raise
-            except BackendError as error:
-                error.args = (self.blame(f" failed: {error}"),)
-                raise
 
         return answered
+
+    def is_working(self, seconds: float) -> bool:
+        with self._named_in_errors():
+            return declared(PlaceTraits, self.place).is_working(seconds)
+
+    @contextmanager
+    def _named_in_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except PlaceLost as lost:
+            lost.args = (self.blame(f" was lost: {lost}"),)
+            raise
+        except BackendError as error:
+            error.args = (self.blame(f" failed: {error}"),)
+            raise
 
     def blame(self, rest: str) -> str:
         """Return a message that begins with this worker's name, and print its node's address, which that lacks."""

@@ -138,7 +138,7 @@ def test_a_worker_that_is_lost_during_the_wait_is_replaced(workers, small, tmp_p
     run = small(task=fleet.data, steps=2)
     close(supervise(fleet, patient_terms(2), run, (seen, fleet.once_reading(lose))), CPU.train(run))
     (loss,) = losses(seen)
-    assert re.search(rf"process {fleet.pids[victim]}\)? {reason}", loss)
+    assert re.search(rf"^worker {victim} was lost: .*process {fleet.pids[victim]}\)? {reason}", loss)
 
 
 @dataclass(frozen=True)
@@ -160,7 +160,7 @@ class ForkingDigits:
 
 def test_a_dead_worker_is_lost_while_its_children_hold_its_pipe(small, tmp_path):
     try:
-        with pytest.raises(supervisor.BackendError, match="is gone"):
+        with pytest.raises(supervisor.BackendError, match=r"^worker 0 was lost: process \d+ is gone"):
             supervise(Forked(), patient_terms(1, restarts=0), small(task=ForkingDigits(str(tmp_path), os.getpid())))
         assert [alive(file.name) for file in tmp_path.iterdir()] == [True]
     finally:

@@ -53,6 +53,7 @@ LIGHT = {  # code -> what it must not load
     "import topologies": HEAVY | {"dsgd", "scipy.sparse.linalg", "scipy.linalg"},
     "import dsgd": HEAVY | {"networkx", "numpy"},
     "import dsgd.cli": HEAVY | {"networkx", "numpy"},
+    "import dsgd.worker_remains": HEAVY | {"dsgd.backends", "numpy"},  # a node must answer within seconds
     "import dsgd.backends": HEAVY | {"yaml"},
     "import dsgd.backends.project.references": {"ray"},
     "import dsgd.study, dsgd.storage.run_folder, dsgd.reports.plots, dsgd.study.report, dsgd.statistics": HEAVY

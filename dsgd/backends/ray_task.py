@@ -16,7 +16,7 @@ from dsgd.backends.ray_worker import whereabouts
 from dsgd.backends.supervisor import BackendError, failure_of
 from dsgd.backends.worker import Hello, check_versions, hello
 from dsgd.backends.worker_errors import sign_error
-from dsgd.backends.worker_output import flush_output, output_to, read_output
+from dsgd.backends.worker_output import flush_output, output_to
 from dsgd.ensemble.heap import keep_freed_memory
 from dsgd.ensemble.timesheet import ACTIVITIES, Timesheet
 from dsgd.ensemble.torch_flags import TorchFlags
@@ -24,6 +24,7 @@ from dsgd.errors import Diverged
 from dsgd.introspection.user_frames import PLACE
 from dsgd.storage.host import environment
 from dsgd.training.loop import Result, Stopped
+from dsgd.worker_remains import read_output
 
 LARGE_MESSAGE = 2**20  # bytes
 

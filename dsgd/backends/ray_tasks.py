@@ -23,10 +23,10 @@ from dsgd.backends.restarts import Restartable
 from dsgd.backends.session import Session
 from dsgd.backends.supervisor import BackendError
 from dsgd.backends.worker import hello
-from dsgd.backends.worker_output import read_output
 from dsgd.ensemble.gpu_errors import is_assertion
 from dsgd.ensemble.torch_flags import TorchFlags
 from dsgd.provenance.plugins import carried
+from dsgd.worker_remains import read_output
 
 SLIVER = 0.001  # of a GPU: it fits beside actors that share one
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-import signal
 import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from pathlib import Path
 from threading import Lock
 from typing import Any
 
@@ -18,8 +16,9 @@ from dsgd.backends.ray_cluster import head_answers, is_own_cluster
 from dsgd.backends.supervisor import LONGEST_PAUSE, BackendError, BrokenStart, PlaceLost, failure_of
 from dsgd.backends.worker import Rank
 from dsgd.backends.worker_errors import anonymous, relative_frames
-from dsgd.backends.worker_output import flush_output, output_to, read_output
+from dsgd.backends.worker_output import flush_output, output_to
 from dsgd.errors import WORKER_TRACEBACK
+from dsgd.worker_remains import kill, read_output
 
 SECONDS_TO_START, SECONDS_TO_KILL = 120.0, 5.0
 LONGEST_REASON = 400  # characters of a message of Ray's
@@ -151,9 +150,9 @@ class ActorPlace:
         ray.kill(self._handle, no_restart=True)
         start = self._output_read
         if self._at and here:  # a task would first have to start a process
-            self._add_output(kill(self._at, start), start)
+            self._add_output(kill(self._at.pid, self._at.log, start), start)
         elif self._at and not answers:
-            output, owed = ask_node(self._at.node, kill, self._at, start)
+            output, owed = ask_node(self._at.node, kill, self._at.pid, self._at.log, start)
             self._add_output(output, start)
             if owed:
                 self._silent[self._at.node] = owed
@@ -184,14 +183,6 @@ def ask_node(node: str, function: Callable[..., bytes], *arguments: object) -> t
         return b"", task
     except RayError:
         return b"", None
-
-
-def kill(worker: Whereabouts, output_read: int) -> bytes:
-    """Kill a frozen actor's process, if that process still belongs to Ray. Return the rest of its output."""
-    with suppress(OSError):
-        if b"RayRank" in Path(f"/proc/{worker.pid}/cmdline").read_bytes():
-            os.kill(worker.pid, signal.SIGKILL)
-    return read_output(worker.log, output_read)
 
 
 def start_failure(error: Exception) -> BackendError | None:

@@ -71,16 +71,6 @@ def flush_output() -> None:
             stream.flush()
 
 
-def read_output(path: str, start: int) -> bytes:
-    """Return what a worker has written after the first `start` bytes."""
-    try:
-        with open(path, "rb") as file:
-            file.seek(start)
-            return file.read()
-    except OSError:
-        return b""
-
-
 class Echo:
     """Prints the lines of workers with their numbers. A line that several workers write appears for the first only."""
 

@@ -77,15 +77,15 @@ def custom_code(run: RunSpec) -> list[OwnPart]:
     return own_parts(run) + ([algorithm] if algorithm else [])
 
 
-def mutable_parts(run: RunSpec) -> list[str]:
-    """List the places of custom components that may keep state in their attributes, which no checkpoint holds."""
+def mutable_parts(run: RunSpec) -> list[OwnPart]:
+    """List the custom components that are no frozen dataclasses, and so can set their attributes. Data are none."""
     objects = (part for part in own_parts(run) if part.sha256 is None and not isroutine(part.value))
     custom = (part for part in objects if type(part.value).__module__.partition(".")[0] not in LIBRARIES)
-    return [part.place for part in custom if not (is_dataclass(part.value) and _is_frozen(part.value))]
+    return [part for part in custom if not _is_frozen(part.value) and not part.place.startswith("task.data")]
 
 
 def _is_frozen(value: Any) -> bool:
-    return bool(value.__dataclass_params__.frozen)
+    return is_dataclass(value) and bool(value.__dataclass_params__.frozen)
 
 
 def _within(place: str, value: Any) -> Iterator[OwnPart]:

@@ -7,14 +7,12 @@ that continue from another step, fill their rows without being recorded.
 from __future__ import annotations
 
 import shutil
-import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from dsgd.backends.groups import Environment, Outcome, Start
 from dsgd.provenance.fingerprint import digest_of
-from dsgd.provenance.own_parts import mutable_parts
 from dsgd.recording.checkpoints import Checkpoint, generations, step_of
 from dsgd.recording.display.console import say
 from dsgd.recording.job import Config
@@ -150,8 +148,6 @@ class RecordedStack:
         member = self.members[index]
         if not self.checkpoints or not generations(member.path):
             return None
-        for place in mutable_parts(member.config.run):
-            warnings.warn(f"{place}: got no frozen dataclass; state in its attributes is lost on resume", stacklevel=1)
         try:
             opened = OpenRun(Evidence(member.path), member.config.run)
             return usable_checkpoint(opened, notes, FOUND_BY_KEY, until=until, remedy="train in a new folder")

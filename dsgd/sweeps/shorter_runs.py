@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dsgd.provenance.own_parts import mutable_parts
 from dsgd.recording.checkpoints import FOLDER as CHECKPOINTS
 from dsgd.recording.checkpoints import generations, step_of
 from dsgd.recording.extension import copy_run
@@ -72,11 +71,9 @@ def _obstacle(run: Run, length: Mapping[str, Any], entry: Entry, source: Path) -
     saved = generations(source)
     if reason := why_steps_differ(run, short, step_of(saved[-1]) if saved else short.steps):
         return reason
-    # A sweep can start anew by itself, so it also keeps the evaluations of its runs alike, and takes no risks.
+    # A sweep can start anew by itself, so it also keeps the evaluations of its runs alike.
     if run.measure_every != short.measure_every:
         return OTHER_EVALUATIONS
-    if mutable := mutable_parts(run):
-        return f"its {mutable[0]} is no frozen dataclass, and may have state that no checkpoint holds"
     if is_running(source):
         return "it is still running"
     return "" if saved else "it has kept no training state (see final_state_mb)"

@@ -2,7 +2,6 @@
 
 import shutil
 import signal
-from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -22,6 +21,12 @@ from dsgd.sweeps.trainer import Execution
 from dsgd.training import checkpoint_schedule
 from tests.helpers.sweeps import TINY, Signals, Steps, assert_same_bits, current, resumed_at, seeded, states
 
+
+class PlainSchedule:
+    def at(self, step, steps):
+        return 0.1
+
+
 KINDS = {
     "stacked": {"optimizer": {"name": "sgd", "momentum": 0.9}, "keep_best": "test_loss_mean_model"},
     "twins": {"twins": ["centralized", "rotated"], "snapshot_every": 5},
@@ -29,6 +34,7 @@ KINDS = {
     "churn": {"links": "on_off", "metrics": ["consensus", "running_loss"]},
     "varying rounds": {"gossip": {"name": "until", "trace_xi": 1e-3}, "n": 8, "optimizer": "adamw", "lr": 0.01},
     "local steps": {"algorithm": "slowmo", "local_steps": 4},
+    "a plain class": {"learning_rate": PlainSchedule()},
     "batch norm": {"model": lambda shape, classes: nn.Sequential(nn.Flatten(), nn.BatchNorm1d(64), nn.Linear(64, 10))},
 }
 
@@ -52,12 +58,6 @@ class Crashes:
             raise KeyboardInterrupt
 
 
-@dataclass
-class Mutable:
-    def at(self, step, steps):
-        return 0.1
-
-
 def saved(folder):
     return [[*map(step_of, generations(run.path))] for run in current(folder)]
 
@@ -75,7 +75,9 @@ def test_a_signal_saves_and_the_same_call_continues(kind, whole):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["stacked", "twins", "tracking on a network", "churn"], scope="module")
+@pytest.mark.parametrize(
+    "kind", ["stacked", "twins", "tracking on a network", "churn", "a plain class"], scope="module"
+)
 def test_more_steps_continue_from_the_final_state(kind, whole):
     for length in (6, 8):  # the longer run evaluates at 8, but not at 6
         short = dsgd.sweep(seeded(**KINDS[kind], steps=length), "grown")
@@ -95,7 +97,6 @@ def test_more_steps_continue_from_the_final_state(kind, whole):
             {},
             "depends on the length",
         ),
-        ({"learning_rate": Mutable()}, {}, "no frozen dataclass"),
         ({"learning_rate": "cosine"}, {}, "depends on the length"),
         ({}, {"final_state_mb": 1e-3}, "no training state"),
     ],

@@ -85,7 +85,7 @@ def mutable_parts(run: RunSpec) -> list[OwnPart]:
 
 
 def _is_frozen(value: Any) -> bool:
-    return is_dataclass(value) and bool(value.__dataclass_params__.frozen)
+    return is_dataclass(type(value)) and bool(value.__dataclass_params__.frozen)
 
 
 def _within(place: str, value: Any) -> Iterator[OwnPart]:

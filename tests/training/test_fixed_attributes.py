@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from types import SimpleNamespace
 
+import networkx as nx
 import numpy as np
 import pytest
 import torch
@@ -71,13 +72,14 @@ class WithDict(Plain):
 class Caching(Plain):
     def __init__(self):
         self.cache, self.unreadable, self.same = {}, (k for k in ()), 1
+        self.graph = nx.cycle_graph(4)
 
     @cached_property
     def half(self):
         return 0.5
 
     def factor(self, step):
-        self.same = 1
+        self.same = self.graph.degree(0) - 1
         return self.cache.setdefault(step, self.half)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from functools import partial
+from inspect import isfunction
 from typing import TYPE_CHECKING, Any
 
 from dsgd.analysis.keys import Key, is_plain
@@ -94,6 +95,17 @@ def labelled[Value](values: Iterable[Value]) -> dict[Any, Value]:
         else:
             by_label[Name(as_typed(name))] = value
     return by_label
+
+
+def check_functions_differ(setting: str, values: Iterable[Any]) -> None:
+    """Raise KnobError for two swept functions with the same code and variables, as a loop makes them."""
+    first: dict[tuple[int, ...], Any] = {}
+    for function in filter(isfunction, values):
+        defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
+        held = (function.__code__, function.__globals__, *(function.__closure__ or ()), *defaults)
+        if first.setdefault(tuple(map(id, held)), function) is not function:
+            got = "functions that read the same variables, so that all have the last value of their loop"
+            raise KnobError(setting, f"got {got}; expected different ones: bind the value by functools.partial")
 
 
 def taking_names[Value](

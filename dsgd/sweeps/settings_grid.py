@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from dsgd.analysis.keys import FULL_PATHS, RUN, Key, setting_name, settings_of
-from dsgd.analysis.names import Named, labelled
+from dsgd.analysis.names import Named, check_functions_differ, labelled
 from dsgd.backends.preflight import check_run
 from dsgd.checks.graph_sizes import check_graph_sizes, has_default_n
 from dsgd.errors import ConfigError, KnobError, bad_value
@@ -217,6 +217,7 @@ def _swept_values(name: str, given: Any) -> dict[Any, Any]:
     values = _listed_values(name, given)
     if values is None:
         return {}
+    check_functions_differ(name, values)
     swept = labelled(values)
     if not values or len(swept) < len(values):
         raise bad_value(name, given, "one or more values, each once")

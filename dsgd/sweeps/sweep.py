@@ -7,7 +7,6 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
-from inspect import isfunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, cast
 
@@ -18,9 +17,7 @@ from dsgd.checks.data_line import data_lines
 from dsgd.checks.listed_rows import listed_rows_lines
 from dsgd.checks.same_graphs import same_graphs_lines
 from dsgd.diagnosis import count_symptoms
-from dsgd.errors import KnobError
 from dsgd.introspection.user_frames import with_short_traceback
-from dsgd.provenance.own_parts import own_parts
 from dsgd.recording.checkpointing import Keeping
 from dsgd.recording.display.console import say
 from dsgd.recording.train_run import named_backend
@@ -28,6 +25,7 @@ from dsgd.settings.choices import completes_settings
 from dsgd.storage.run_index import INDEX, Request
 from dsgd.sweeps import StudyError
 from dsgd.sweeps.jobs import Trainer, execute
+from dsgd.sweeps.late_binding import check_late_binding
 from dsgd.sweeps.placement import Placed, place
 from dsgd.sweeps.results.by_name import ResultsByName
 from dsgd.sweeps.results.results import Key, Results
@@ -190,7 +188,7 @@ class SweepJob:
         named = with_names(named)
         skipped = {str(key): str(run) for key, run in named.items() if isinstance(run, Exception)}
         runs = {str(key): run for key, run in named.items() if str(key) not in skipped}
-        _check_late_binding(runs)
+        check_late_binding(runs)
         say(*(f"skipped {label}: {reason}" for label, reason in skipped.items()))
         return cls(runs, {str(key): key for key in named}, skipped, **fields)
 
@@ -268,35 +266,3 @@ def _with_rates(runs: Mapping[Key, Run], configs: Sequence[Mapping[str, Any]]) -
         key.followed_by(dict(key.following) | {name: values[i] for name, values in following.items()}): run
         for i, (key, run) in enumerate(runs.items())
     }
-
-
-def _check_late_binding(runs: Mapping[str, Run]) -> None:
-    """Find runs that were made with different functions and now have the same, as lambdas over a loop's variable do.
-
-    Runs that differ in another setting only get a warning, since their function may not use the changed value.
-
-    Raises:
-        KnobError: Two such runs differ in nothing else, so that one result would stand under both labels.
-    """
-    groups: dict[tuple[str, str], dict[str, str]] = {}
-    for label, run in runs.items():
-        # A scheduler's rates are computed when its run is made.
-        for part in (one for one in own_parts(run) if isfunction(one.value) and one.place != "learning_rate"):
-            if part.sha256 is not None:
-                groups.setdefault((part.place, part.read().sha256), {})[label] = part.sha256
-
-    got = "got a function that reads a variable which has changed since the runs were made"
-    remedy = "bind the value by functools.partial"
-    doubts = []
-    for (setting, _), digests in groups.items():
-        first = next(iter(digests))
-        if not (others := [label for label in digests if digests[label] != digests[first]]):
-            continue
-        by_other_settings: dict[str, str] = {}
-        for label, digest in digests.items():
-            equal = by_other_settings.setdefault(repr(runs[label]).replace(digest, ""), label)
-            if digests[equal] != digest:
-                raise KnobError(setting, f"{got}, so that {equal} and {label} are one run; expected two: {remedy}")
-        doubts.append(f"{setting}: {got}, so that {first} and {others[0]} now have the same; {remedy}")
-    if doubts:
-        warnings.warn(doubts[0], stacklevel=5)

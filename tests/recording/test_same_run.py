@@ -191,6 +191,37 @@ def test_a_sweep_refuses_runs_that_a_shared_variable_has_made_equal(tmp_path):
     assert len({rows[-1]["test_loss_mean_model"] for rows in dsgd.sweep(bound, tmp_path / "out").values()}) == 2
 
 
+def smoothed(outputs, y, share):
+    return nn.functional.cross_entropy(outputs, y, label_smoothing=share)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("further", [{}, {"seed": [0, 1]}])
+def test_a_sweep_refuses_losses_that_share_a_variable(tmp_path, further):
+    runs = [dsgd.Run(n=4, steps=1, loss=lambda outputs, y: smoothed(outputs, y, share)) for share in (0, 0.5)]  # noqa: B023
+    with pytest.raises(KnobError, match=r"^loss: .* are one run; .*functools\.partial"):
+        dsgd.sweep({"sharp": runs[0], "smooth": runs[1]}, tmp_path, **further)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("listed", [list, lambda values: dsgd.named(dict(zip("ab", values, strict=True)))])
+def test_swept_functions_must_not_share_their_loops_variable(tmp_path, listed):
+    def bound(share):
+        return lambda outputs, y: smoothed(outputs, y, share)
+
+    run = dsgd.Run(n=4, steps=1)
+    shared = listed([lambda outputs, y: smoothed(outputs, y, share) for share in (0, 0.5)])  # noqa: B023
+    with pytest.raises(KnobError, match=r"^loss: .*last value of their loop; .*functools\.partial"):
+        dsgd.sweep(run, tmp_path, loss=shared)
+    with pytest.raises(KnobError, match=r"^loss: .*last value of their loop"):
+        dsgd.grid(run.with_settings, loss=shared)
+
+    by_default = [lambda outputs, y, share=share: smoothed(outputs, y, share) for share in (0, 0.5)]
+    for k, losses in enumerate((by_default, [bound(0), bound(0.5)])):
+        results = dsgd.sweep(run, tmp_path / str(k), loss=listed(losses))
+        assert len({rows[-1]["test_loss_mean_model"] for rows in results.values()}) == 2
+
+
 @pytest.mark.slow
 def test_a_sweep_warns_of_a_shared_variable_if_its_runs_differ_otherwise(tmp_path):
     runs = [a_run(model=lambda: Net(eps=eps), steps=1, seed=eps) for eps in (0, 1)]  # noqa: B023  # may be a mistake

@@ -24,7 +24,7 @@ from dsgd.analysis.histories import History
 from dsgd.analysis.keys import Key as Key
 from dsgd.analysis.keys import columns_of, current_key, selectors
 from dsgd.analysis.measured import Measured as Measured
-from dsgd.analysis.names import taking_names
+from dsgd.analysis.names import check_functions_differ, taking_names
 from dsgd.analysis.outcomes import diverged as has_diverged
 from dsgd.analysis.outcomes import measured_columns, outcome, units_named, with_printed_names
 from dsgd.analysis.per_node import NODE_COLUMNS, NodeHistories, as_runs, node_histories
@@ -104,6 +104,8 @@ def grid[Made](
     n=8 seed=0, n=8 seed=1, n=16 seed=0, n=16 seed=1
     """
     check_run_count({name: length_of(swept) for name, swept in values.items()})
+    for name, swept in values.items():
+        check_functions_differ(name, swept)
     make, values = taking_names(make, values)
     keys = [Key(**dict(zip(values, combination, strict=True))) for combination in product(*values.values())]
     found: dict[Key, Any] = {}

@@ -32,6 +32,9 @@ def check_parts(run: Any) -> None:
                 f.name,
                 f"got {in_words(value)}; expected a name, or an object such as {example}{_lacking(f.name, value)}",
             )
+    if not is_part("partition", partition := run.task.partition):
+        wanted = f"a name, or an object such as Dirichlet(){_lacking('partition', partition)}"
+        raise KnobError("task.partition", f"got {in_words(partition)}; expected {wanted}")
 
 
 def _check_list(name: str, given: Any) -> None:

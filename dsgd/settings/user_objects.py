@@ -54,6 +54,8 @@ def task_of(given: Any) -> Any:
     """Return the task of data or of a function that returns them. A task that is given by name stays as it is."""
     if isinstance(given, Task) and not is_source(given.data):
         return Task(_source(given.data, {}), part(PARTITIONS, "iid", given.partition, "task.partition"))
+    if isinstance(given, Task) and isinstance(given.partition, str | Mapping):
+        return Task(given.data, part(PARTITIONS, "iid", given.partition, "task.partition"))
     if isinstance(given, Mapping) and not is_data_mapping(given):
         if isinstance(given.get("name"), str | int | float | None):
             return given

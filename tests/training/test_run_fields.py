@@ -121,3 +121,14 @@ def test_a_program_is_told_the_key_before_it_trains(settings, message):
 def test_a_mapping_is_a_configuration():
     assert dsgd.load_config({"task": "digits", "topology": {"graph": "ring", "n": 8}}) == Run(topology=RING)
     assert dsgd.load_config(overrides=["task=digits", "steps=3"]) == Run(steps=3)
+
+
+@pytest.mark.parametrize("partition", ["dirichlet", {"name": "dirichlet"}])
+def test_a_task_takes_a_partitions_name_beside_a_dataset_object(partition):
+    assert dsgd.Run(task=dsgd.Task(dsgd.data.Digits(), partition)).task.partition == dsgd.data.Dirichlet()
+
+
+@pytest.mark.parametrize("partition", [lambda y, n, seed: (), [[0, 1], [2, 3]]], ids=["function", "lists"])
+def test_a_partition_without_shards_is_refused_when_the_run_is_made(partition):
+    with pytest.raises(ValueError, match=r"^task\.partition: got an object of type .*, which has shards"):
+        dsgd.Run(task=dsgd.Task(dsgd.data.Digits(), partition))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from functools import partial
 from inspect import isfunction
+from itertools import combinations
 from typing import TYPE_CHECKING, Any
 
 from dsgd.analysis.keys import Key, is_plain
@@ -98,14 +99,22 @@ def labelled[Value](values: Iterable[Value]) -> dict[Any, Value]:
 
 
 def check_functions_differ(setting: str, values: Iterable[Any]) -> None:
-    """Raise KnobError for two swept functions with the same code and variables, as a loop makes them."""
-    first: dict[tuple[int, ...], Any] = {}
-    for function in filter(isfunction, values):
+    """Raise KnobError for swept functions that share their loop's variable."""
+    if any(are_of_one_loop(*pair) for pair in combinations(filter(isfunction, values), 2)):
+        got = "functions that read the same variables, so that all have the last value of their loop"
+        raise KnobError(setting, f"got {got}; expected different ones: bind the value by functools.partial")
+
+
+def are_of_one_loop(first: Any, second: Any) -> bool:
+    """Return True for two functions that one scope has made of the same code, variables and defaults."""
+
+    def held(function: Any) -> list[int]:
         defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())
-        held = (function.__code__, function.__globals__, *(function.__closure__ or ()), *defaults)
-        if first.setdefault(tuple(map(id, held)), function) is not function:
-            got = "functions that read the same variables, so that all have the last value of their loop"
-            raise KnobError(setting, f"got {got}; expected different ones: bind the value by functools.partial")
+        return [*map(id, (function.__code__, function.__globals__, *(function.__closure__ or ()), *defaults))]
+
+    # Two calls of a factory share no variables, or have none.
+    has_scope = bool(first.__closure__) or "<locals>" not in first.__code__.co_qualname
+    return first is not second and has_scope and held(first) == held(second)
 
 
 def taking_names[Value](

@@ -53,6 +53,7 @@ from dsgd.storage.run_count import check_run_count, length_of
 from dsgd.storage.run_state import state_of
 from dsgd.sweeps.described_runs import describe_runs, restore_runs
 from dsgd.sweeps.jobs import Trainer, execute
+from dsgd.sweeps.late_binding import check_late_binding
 from dsgd.sweeps.placement import Placed, place, plain_settings
 from dsgd.sweeps.results.loading import EQUIVALENCE
 from dsgd.sweeps.results.results import Results
@@ -194,7 +195,9 @@ class EquivalenceJob:
 
     @classmethod
     def of(cls, runs: Run | Mapping[Key, Run], **options: Any) -> EquivalenceJob:
-        return cls(plans_of(runs, **options), options)
+        plans = plans_of(runs, **options)
+        check_late_binding({str(key): plan.run for key, plan in plans.items()})
+        return cls(plans, options)
 
     def samples(self) -> Iterable[Run]:
         # The twins need memory too. The smallest batch stands for all: one that is too large gets a message of its own.

@@ -3,9 +3,11 @@
 import pickle
 import re
 import shutil
+import warnings
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import uuid4
 
 import numpy as np
@@ -220,6 +222,31 @@ def test_swept_functions_must_not_share_their_loops_variable(tmp_path, listed):
     for k, losses in enumerate((by_default, [bound(0), bound(0.5)])):
         results = dsgd.sweep(run, tmp_path / str(k), loss=listed(losses))
         assert len({rows[-1]["test_loss_mean_model"] for rows in results.values()}) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("job", [dsgd.sweep, dsgd.equivalence])
+def test_functions_of_one_loop_are_refused_if_their_runs_are_made_later(tmp_path, job):
+    losses = [lambda outputs, y: smoothed(outputs, y, share) for share in (0, 0.5)]  # noqa: B023
+    runs = dsgd.grid(lambda k: dsgd.Run(n=4, steps=1, loss=losses[k]), k=[0, 1])
+    with pytest.raises(KnobError, match=r"^loss: got functions that a loop has made.* k=0 and k=1 are one run"):
+        job(runs, out=tmp_path)
+
+
+@pytest.mark.slow
+def test_equal_runs_of_a_factory_and_unread_flags_pass_silently(tmp_path):
+    def make(label):
+        return dsgd.Run(n=4, steps=1, loss=lambda outputs, y: smoothed(outputs, y, 0.1))
+
+    def loss(outputs, y):
+        return smoothed(outputs, y, flags.share)
+
+    flags, by_rate = SimpleNamespace(share=0.1), []
+    for flags.lr in (0.1, 0.2):
+        by_rate.append(dsgd.Run(n=4, steps=1, lr=flags.lr, loss=loss))
+    with warnings.catch_warnings(action="error"):
+        assert len(dsgd.sweep(dsgd.grid(make, label=[0, 1]), tmp_path / "factory")) == 2
+        assert len(dsgd.sweep(by_rate, tmp_path / "flags")) == 2
 
 
 @pytest.mark.slow

@@ -33,6 +33,7 @@ from dsgd.declarations import declared
 from dsgd.ensemble.kernels.check import why_watched
 from dsgd.ensemble.kernels.draws import drawing
 from dsgd.ensemble.kernels.simplified_batch_norm import normalise_by, normalises
+from dsgd.introspection.fixed_attributes import FixedAttributes, is_frozen
 from dsgd.models import Model
 from topologies.arguments import about
 
@@ -133,7 +134,11 @@ def mini_batches(
         partition = Reordered(partition, order)
     if forgers and divides_data(task, n):
         partition = _AmongHonest(partition, forgers)
-    return sampler(partition, groups, n, batch_size, seed, declared(InputTraits, data.train.x).weights)
+    attributes = None if is_frozen(task.partition) else FixedAttributes("task.partition", task.partition)
+    drawing = sampler(partition, groups, n, batch_size, seed, declared(InputTraits, data.train.x).weights)
+    if attributes:  # it has changed before any hook of the run could look
+        attributes.check()
+    return drawing
 
 
 def divides_data(task: Task, n: int) -> bool:

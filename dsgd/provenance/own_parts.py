@@ -13,6 +13,7 @@ import numpy as np
 from dsgd.introspection.calls import once_per_call
 from dsgd.introspection.debugging import has_breakpoint
 from dsgd.introspection.digests import Reading, read
+from dsgd.introspection.fixed_attributes import is_frozen
 from dsgd.optim.learning_rates import Warmup
 from dsgd.provenance.own_modules import ROOMS
 from dsgd.provenance.plugins import carried
@@ -79,13 +80,9 @@ def custom_code(run: RunSpec) -> list[OwnPart]:
 
 def mutable_parts(run: RunSpec) -> list[OwnPart]:
     """List the custom components that are no frozen dataclasses, and so can set their attributes. Data are none."""
-    objects = (part for part in own_parts(run) if part.sha256 is None and not isroutine(part.value))
+    objects = (part for part in custom_code(run) if part.sha256 is None and not isroutine(part.value))
     custom = (part for part in objects if type(part.value).__module__.partition(".")[0] not in LIBRARIES)
-    return [part for part in custom if not _is_frozen(part.value) and not part.place.startswith("task.data")]
-
-
-def _is_frozen(value: Any) -> bool:
-    return is_dataclass(type(value)) and bool(value.__dataclass_params__.frozen)
+    return [part for part in custom if not is_frozen(part.value) and not part.place.startswith("task.data")]
 
 
 def _within(place: str, value: Any) -> Iterator[OwnPart]:

@@ -10,6 +10,7 @@ import pytest
 import torch
 
 import dsgd
+from dsgd.algorithms import Consensus
 from dsgd.backends.local import LocalBackend
 from dsgd.errors import KnobError
 
@@ -69,6 +70,29 @@ class WithDict(Plain):
         return 1 / self.t["steps"]
 
 
+class InClassBody(Plain):
+    t = {"steps": 0}  # noqa: RUF012
+
+    def factor(self, step):
+        self.t["steps"] += 1
+        return 1 / self.t["steps"]
+
+
+class OfBuiltIn(Counting, Consensus):
+    """Inherits from a frozen dataclass, and is none."""
+
+
+class Sized(Plain):
+    """A resumed run would lack the attribute."""
+
+    def init(self, p):
+        self.t = p.matrix.shape[1]
+        return {}
+
+    def factor(self, step):
+        return 1 / self.t
+
+
 class Caching(Plain):
     def __init__(self):
         self.cache, self.unreadable, self.same = {}, (k for k in ()), 1
@@ -88,7 +112,7 @@ def run_of(algorithm=None, **settings):
     return dsgd.Run(**settings, **({"algorithm": algorithm} if algorithm else {}))
 
 
-@pytest.mark.parametrize("kind", [Counting, Shrinking, Drawing, Late, WithDict])
+@pytest.mark.parametrize("kind", [Counting, Shrinking, Drawing, Late, WithDict, InClassBody, OfBuiltIn, Sized])
 def test_an_algorithm_with_state_in_an_attribute_is_refused(kind):
     with pytest.raises(KnobError, match=rf"^algorithm: got a {kind.__name__} whose attribute t changes.*state\.keep"):
         dsgd.train(run_of(kind()))
@@ -118,6 +142,31 @@ def test_another_component_is_refused_by_its_setting():
 
     with pytest.raises(KnobError, match=r"^learning_rate: got a Halving whose attribute lr changes"):
         dsgd.train(task="least_squares", n=4, steps=10, learning_rate=Halving())
+
+
+def test_a_partition_with_its_own_generator_is_refused():
+    class Shuffling:
+        def __init__(self):
+            self.rng = np.random.default_rng(0)
+
+        def shards(self, y, n, seed):
+            return tuple(np.sort(rows) for rows in np.array_split(self.rng.permutation(len(y)), n))
+
+    with pytest.raises(KnobError, match=r"^task\.partition: got a Shuffling whose attribute rng .*given seed"):
+        dsgd.train(run_of(task=dsgd.Task(dsgd.data.Digits(), Shuffling())))
+
+
+def test_a_metric_must_not_keep_the_first_step_for_the_next_run():
+    class Moved:
+        every = first = None
+
+        def __call__(self, snapshot):
+            if self.first is None:
+                self.first = snapshot.params.matrix.clone()
+            return {"moved": float((snapshot.params.matrix - self.first).norm())}
+
+    with pytest.raises(KnobError, match=r"^metrics\[0\]: got a Moved whose attribute first"):
+        dsgd.train(run_of(metrics=[Moved()]))
 
 
 def test_caches_and_unreadable_attributes_train():

@@ -5,6 +5,7 @@ The runs of a sweep, and a run's twins, share the object. Checkpoints do not hol
 
 from __future__ import annotations
 
+from dataclasses import fields
 from functools import cached_property
 from typing import Any
 
@@ -61,10 +62,12 @@ def _is_cache(value: Any, name: str) -> bool:
 
 
 def _contents(value: Any) -> dict[str, list[tuple[str, str]]]:
-    """Return the readable parts of each attribute that is no cache."""
+    """Return the readable parts of each attribute that is neither a cache nor an inherited frozen field."""
+    parameters = getattr(type(value), "__dataclass_params__", None)
+    frozen = {f.name for f in fields(value)} if parameters and parameters.frozen else set()
     contents = {}
     for name, item in (*_class_attributes(type(value)), *attributes_of(value, logs=True)):
-        if not _is_cache(value, name):
+        if name not in frozen and not _is_cache(value, name):
             reading = _WithoutCaches(logs=False)
             reading.add(name, item)
             contents[name] = [(part, text) for part, text in reading.found if not text.startswith(UNREADABLE)]

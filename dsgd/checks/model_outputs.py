@@ -14,6 +14,7 @@ from dsgd.data_arrays.conversion.labels import SUM_TOLERANCE
 from dsgd.ensemble.gpu_errors import is_fatal
 from dsgd.ensemble.kernels.arguments import Call, naming_failures, outputs_in
 from dsgd.ensemble.kernels.draws import drawing
+from dsgd.ensemble.kernels.model_loss import LABELS
 from dsgd.ensemble.kernels.module_copies import cpu_copy
 from dsgd.ensemble.kernels.outputs import ModelOutputs
 from dsgd.ensemble.modules.real import RealModule, refusing_gpu
@@ -97,7 +98,9 @@ def _has_penalty(call: Call, module: nn.Module, x: Tensor) -> bool:
     except KnobError:  # the module check reports it
         return False
     if isinstance(returned, Mapping):
-        returned = [*returned.values()]
+        # A translator's decoder gets the labels as an input, and so returns the task's loss too.
+        has_labels = any(argument.name == LABELS for argument in call.arguments)
+        returned = [value for name, value in returned.items() if not (has_labels and name == "loss")]
     elif not isinstance(returned, tuple | list):  # an object with `logits`
         returned = [*getattr(returned, "__dict__", {}).values()]
     tensors = [value for value in returned if isinstance(value, torch.Tensor)]
